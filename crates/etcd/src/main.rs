@@ -90,19 +90,20 @@ fn run_command(args: &[String], environment: &[(String, String)]) -> ExitCode {
             );
             ExitCode::from(FAILED)
         }
-        Err(stop @ Stop::Refused { .. }) => refuse(args, &stop),
+        Err(Stop::Refused { notices, why, lacks_client_urls }) => {
+            refuse(args, &notices, &why, lacks_client_urls)
+        }
     }
 }
 
 /// Logs why the member is not started, as etcd does.
-fn refuse(args: &[String], stop: &Stop) -> ExitCode {
-    let Stop::Refused { notices, why } = stop else { return ExitCode::from(FAILED) };
+fn refuse(args: &[String], notices: &[Notice], why: &str, lacks_client_urls: bool) -> ExitCode {
     log::install_default(log::Level::Info);
     log::build();
     notices.iter().filter(|notice| !follows_command_line(notice)).for_each(report);
     log_arguments(args);
     tracing::warn!(error = why, "failed to verify flags");
-    if stop.is_about_missing_client_urls() {
+    if lacks_client_urls {
         tracing::warn!(error = why, "advertise client URLs are not set");
     }
     ExitCode::from(FAILED)

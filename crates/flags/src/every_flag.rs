@@ -82,7 +82,7 @@ fn flag_means_the_same_in_arguments_environment_and_config_file() {
             for key in [key.to_owned(), key.to_uppercase()] {
                 let text = document(&key, &in_yaml);
                 let read = file::read(text.as_bytes(), None).and_then(|(values, notices)| {
-                    if notices.is_empty() { Ok(values) } else { Err(format!("{notices:?}")) }
+                    if notices.is_empty() { Ok(values) } else { Err(format!("{notices:?}").into()) }
                 });
                 found.push((text, meant(flag, read)));
             }

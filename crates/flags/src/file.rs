@@ -11,16 +11,13 @@ use super::go_fields::Field;
 use super::parse::{Given, Source, Values};
 use super::table::{ALIASES, FLAGS, Flag, KEY_ALIASES, Kind, OLD_NAMES, Support, find};
 use super::yaml::{self, Node, Scalar};
-use super::{Notice, go, suggest};
+use super::{Notice, Stop, go, suggest};
 
 /// Reads a file's bytes. `version` is the version to emulate, unless the file has one.
 ///
 /// # Errors
 /// The text to log. If a value has the wrong type for its flag, the text is etcd's.
-pub(crate) fn read(
-    bytes: &[u8],
-    version: Option<Version>,
-) -> Result<(Values, Vec<Notice>), String> {
+pub(crate) fn read(bytes: &[u8], version: Option<Version>) -> Result<(Values, Vec<Notice>), Stop> {
     let text = textfile::decode(bytes)
         .map_err(|why| format!("error converting YAML to JSON: yaml: {why}"))?;
     let (root, has_more) = yaml::parse(&text)?;
@@ -31,11 +28,11 @@ pub(crate) fn read(
         Node::Mapping(entries) => reader.mapping("", entries)?,
         Node::Scalar { .. } if root.resolve() == Some(Scalar::Null) => {}
         node @ (Node::Scalar { .. } | Node::Sequence(_)) => {
-            return Err(format!(
+            return Err(Stop::refused(format!(
                 "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {} into Go value of type \
                  embed.configYAML",
                 node.json_type()
-            ));
+            )));
         }
     }
     drop_old_gates(&mut reader);
@@ -78,7 +75,7 @@ struct Reader {
 
 impl Reader {
     /// Reads the entries of a mapping. `path` has the keys that lead to it, each followed by a dot.
-    fn mapping(&mut self, path: &str, entries: &[(String, Node)]) -> Result<(), String> {
+    fn mapping(&mut self, path: &str, entries: &[(String, Node)]) -> Result<(), Stop> {
         // etcd sorts the keys, which decides between two that differ only in case.
         let mut entries: Vec<_> = entries.iter().collect();
         entries.sort_by_key(|&(key, _)| key);
@@ -92,7 +89,7 @@ impl Reader {
                 // Null leaves the default.
             } else if is_group {
                 let Node::Mapping(entries) = node else {
-                    return Err(mismatch(&full, node, "embed.securityConfig"));
+                    return Err(mismatch(&full, node, "embed.securityConfig").into());
                 };
                 self.mapping(&group, entries)?;
             } else if let Some((flag, as_name)) = flag_of(&full) {
@@ -119,7 +116,7 @@ impl Reader {
         as_name: &str,
         key: &str,
         node: &Node,
-    ) -> Result<(), String> {
+    ) -> Result<(), Stop> {
         // Templates from before these keys were lists have an empty string.
         if key.contains(".allowed-") && text(node).is_some_and(|name| name.is_empty()) {
             return Ok(());
@@ -138,7 +135,7 @@ impl Reader {
             return Ok(());
         }
         if self.is_unknown(flag, as_name) && self.must_be_ignored(flag, as_name) {
-            return Err(format!("{key} is unknown"));
+            return Err(format!("{key} is unknown").into());
         }
         // From 3.6 on, etcd ignores the stage of a file.
         let is_ignored = flag.support == Support::Ignored
@@ -147,12 +144,10 @@ impl Reader {
         super::parse::check(flag, &value)
             .or_else(|why| if is_ignored { Ok(()) } else { Err(why) })
             .map_err(|why| match (flag.name, flag.kind) {
-                ("feature-gates", _) => why,
-                ("initial-cluster-state", _) => format!("unexpected clusterState {value:?}"),
-                (_, Kind::Urls) => {
-                    format!("{}{key}: {why}", super::lookup::URLS_ERROR_PREFIX)
-                }
-                _ => format!("invalid value {value:?} for {key}: {why}"),
+                ("feature-gates", _) => why.into(),
+                ("initial-cluster-state", _) => format!("unexpected clusterState {value:?}").into(),
+                (_, Kind::Urls) => super::lookup::invalid_urls(key, why),
+                _ => format!("invalid value {value:?} for {key}: {why}").into(),
             })?;
         self.notices.extend(suggest::nanoseconds_warning(flag, key, &value));
         let given = Given { items, ..Given::new(as_name, value, Source::File) };

@@ -54,7 +54,7 @@ pub use operations::without_store_credentials;
 pub use table::find;
 pub use usage::{USAGE, long_help};
 
-use self::lookup::{Lookup, URLS_ERROR_PREFIX};
+use self::lookup::Lookup;
 use self::parse::{Source, Values};
 
 /// Why there is no configuration to run with.
@@ -72,6 +72,8 @@ pub enum Stop {
         notices: Vec<Notice>,
         /// The error.
         why: String,
+        /// Whether `--advertise-client-urls` is missing, for which etcd logs a second line.
+        lacks_client_urls: bool,
     },
     /// The same, but etcd prints the error and logs nothing.
     Printed(String),
@@ -84,20 +86,21 @@ pub enum Stop {
 
 impl Stop {
     fn refused(why: String) -> Self {
-        Self::refused_after(Vec::new(), why)
+        Self::Refused { notices: Vec::new(), why, lacks_client_urls: false }
     }
 
-    fn refused_after(notices: Vec<Notice>, why: String) -> Self {
-        match why.starts_with(URLS_ERROR_PREFIX) {
-            true => Self::Printed(why),
-            false => Self::Refused { notices, why },
+    /// Returns the reason. Unlike `Display`, it keeps passwords.
+    fn into_reason(self) -> String {
+        match self {
+            Self::Usage(why) | Self::Printed(why) | Self::Refused { why, .. } => why,
+            Self::Help | Self::Version | Self::Shadowed { .. } => self.to_string(),
         }
     }
+}
 
-    /// Whether `--advertise-client-urls` is missing, for which etcd logs a second line.
-    #[must_use]
-    pub fn is_about_missing_client_urls(&self) -> bool {
-        matches!(self, Self::Refused { why, .. } if why == member::ADVERTISE_MISSING)
+impl From<String> for Stop {
+    fn from(why: String) -> Self {
+        Self::refused(why)
     }
 }
 
@@ -224,7 +227,7 @@ fn read_as(
             let why = gotext::system_error(&error);
             Stop::refused(format!("open {path}: {why}{}", meant.unwrap_or_default()))
         })?;
-        let (of_file, about_file) = file::read(&bytes, version).map_err(Stop::refused)?;
+        let (of_file, about_file) = file::read(&bytes, version)?;
         values = of_file;
         notices.extend(about_file);
         paths::correct_all(&mut values, &mut notices);
@@ -241,7 +244,10 @@ fn read_as(
     refuse_v2_discovery(&mut values, &mut notices)?;
     match runtime::build(values, &mut notices) {
         Ok(parsed) => Ok(Parsed { notices, ..parsed }),
-        Err(why) => Err(Stop::refused_after(notices, why)),
+        Err(Stop::Refused { why, lacks_client_urls, .. }) => {
+            Err(Stop::Refused { notices, why, lacks_client_urls })
+        }
+        Err(stop) => Err(stop),
     }
 }
 
@@ -322,7 +328,7 @@ fn refuse_v2_discovery(values: &mut Values, notices: &mut Vec<Notice>) -> Result
 }
 
 /// Builds the configuration from the values. The caller adds the notices to the result.
-fn build(values: &Values, notices: &mut Vec<Notice>) -> Result<Parsed, String> {
+fn build(values: &Values, notices: &mut Vec<Notice>) -> Result<Parsed, Stop> {
     let get = Lookup { values };
     let log = logs::build(&get)?;
     let (mut config, discovery) = member::build(values, notices)?;
@@ -365,8 +371,8 @@ fn v2_proxy(get: &Lookup<'_>) -> Result<Option<V2ProxyOptions>, String> {
 /// # Errors
 /// The text says what is wrong.
 pub fn read_file(bytes: &[u8]) -> Result<Parsed, String> {
-    let (values, mut notices) = file::read(bytes, None)?;
-    let parsed = build(&values, &mut notices)?;
+    let (values, mut notices) = file::read(bytes, None).map_err(Stop::into_reason)?;
+    let parsed = build(&values, &mut notices).map_err(Stop::into_reason)?;
     Ok(Parsed { notices, ..parsed })
 }
 

@@ -5,12 +5,14 @@ use std::time::Duration;
 use config::value::{self, Value};
 use config::{Url, go};
 
+use super::Stop;
 use super::parse::Values;
 use super::table::find;
 
-/// Start of etcd's error for invalid URLs in a configuration file. Unlike other errors about values, it goes to stderr and not
-/// to the log.
-pub(crate) const URLS_ERROR_PREFIX: &str = "unexpected error setting up ";
+/// Returns etcd's error for invalid URLs. Unlike other errors about values, it goes to stderr and not to the log.
+pub(crate) fn invalid_urls(name: &str, why: impl std::fmt::Display) -> Stop {
+    Stop::Printed(format!("unexpected error setting up {name}: {why}"))
+}
 
 /// Looks up the value of a flag: the one that was given, else the default.
 pub(crate) struct Lookup<'a> {
@@ -70,7 +72,7 @@ impl Lookup<'_> {
     }
 
     /// A list of URLs. As in etcd, an empty value stands for the default.
-    pub(crate) fn urls(&self, name: &str) -> Result<Vec<Url>, String> {
+    pub(crate) fn urls(&self, name: &str) -> Result<Vec<Url>, Stop> {
         let mut text = self.text(name);
         if text.is_empty() {
             text = find(name).map_or_else(String::new, |flag| flag.default.to_owned());
@@ -78,6 +80,6 @@ impl Lookup<'_> {
         if text.is_empty() {
             return Ok(Vec::new());
         }
-        Url::parse_list(&text).map_err(|error| format!("{URLS_ERROR_PREFIX}{name}: {error}"))
+        Url::parse_list(&text).map_err(|error| invalid_urls(name, error))
     }
 }

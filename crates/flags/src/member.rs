@@ -13,7 +13,9 @@ use super::gates::Gates;
 use super::lookup::Lookup;
 use super::parse::{Source, Values};
 use super::table::{Support, V2_API, find};
-use super::{Notice, advertised_host, auto_join, discovery, go, logs, operations, paths, security};
+use super::{
+    Notice, Stop, advertised_host, auto_join, discovery, go, logs, operations, paths, security,
+};
 use crate::discovery::{Discovery, V2Discovery};
 
 /// The default of `--name`.
@@ -30,7 +32,7 @@ const REQUEST_BYTES_MAX: u64 = 2047 * 1024 * 1024;
 /// etcd raises shorter timeouts to this.
 const RAFT_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 /// etcd's error for a missing `--advertise-client-urls`.
-pub(crate) const ADVERTISE_MISSING: &str =
+const ADVERTISE_MISSING: &str =
     "--advertise-client-urls is required when --listen-client-urls is set explicitly";
 /// The error for a `--listen-client-urls` without a URL.
 const LISTEN_CLIENT_EMPTY: &str = "--listen-client-urls is empty, perhaps because a variable is not set; give it a URL, or leave it \
@@ -40,7 +42,7 @@ const LISTEN_CLIENT_EMPTY: &str = "--listen-client-urls is empty, perhaps becaus
 pub(crate) fn build(
     values: &Values,
     notices: &mut Vec<Notice>,
-) -> Result<(Config, Option<Discovery>), String> {
+) -> Result<(Config, Option<Discovery>), Stop> {
     let get = &Lookup { values };
     refuse_old_and_new_name(values)?;
     let mut config = config::table::read_fields(&|name| get.text(name))?;
@@ -95,20 +97,16 @@ fn read_directories(get: &Lookup<'_>, config: &mut Config, notices: &mut Vec<Not
     config.wal_dir = get.optional("wal-dir").map(PathBuf::from);
 }
 
-fn read_urls(
-    get: &Lookup<'_>,
-    config: &mut Config,
-    notices: &mut Vec<Notice>,
-) -> Result<(), String> {
+fn read_urls(get: &Lookup<'_>, config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), Stop> {
     // etcd listens to its own machine then, and the operator has to find out why no client can connect.
     if get.values.get("listen-client-urls").is_some_and(|given| given.value.is_empty()) {
-        return Err(LISTEN_CLIENT_EMPTY.to_owned());
+        return Err(LISTEN_CLIENT_EMPTY.to_owned().into());
     }
     config.listen_peer_urls = get.urls("listen-peer-urls")?;
     config.listen_client_urls = get.urls("listen-client-urls")?;
     config.listen_client_http_urls = get.urls("listen-client-http-urls")?;
     config.listen_metrics_urls = get.urls("listen-metrics-urls")?;
-    let advertised = |name: &str, listened: &[Url]| -> Result<Vec<Url>, String> {
+    let advertised = |name: &str, listened: &[Url]| -> Result<Vec<Url>, Stop> {
         let urls = get.urls(name)?;
         Ok(advertised_host::replace_default(&urls, find(name), listened).unwrap_or(urls))
     };
@@ -131,7 +129,7 @@ fn read_urls(
     {
         return Err(format!(
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {url}"
-        ));
+        ).into());
     }
     if config.listen_client_http_urls.is_empty() {
         notices.push(Notice::Warning(
@@ -151,7 +149,7 @@ fn read_urls(
 fn check_client_urls_are_advertised(
     get: &Lookup<'_>,
     discovery: Option<&Discovery>,
-) -> Result<(), String> {
+) -> Result<(), Stop> {
     // A configuration file may set the listen URLs and leave the advertised ones at their default.
     let is_asked_for = |name: &str| {
         get.values
@@ -166,7 +164,8 @@ fn check_client_urls_are_advertised(
         );
     if is_asked_for("listen-client-urls") && !get.is_given("advertise-client-urls") && !may_be_proxy
     {
-        return Err(ADVERTISE_MISSING.to_owned());
+        let why = ADVERTISE_MISSING.to_owned();
+        return Err(Stop::Refused { notices: Vec::new(), why, lacks_client_urls: true });
     }
     Ok(())
 }

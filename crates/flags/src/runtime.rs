@@ -11,30 +11,26 @@ use super::lookup::Lookup;
 use super::parse::{Given, Source, Values, check};
 use super::table::{Kind, find};
 use super::yaml::{self, Node, Scalar};
-use super::{Notice, Parsed, file};
+use super::{Notice, Parsed, Stop, file};
 use logging as log;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Builds the configuration from these values and the file that they name, if they name one.
-pub(crate) fn build(values: Values, notices: &mut Vec<Notice>) -> Result<Parsed, String> {
+pub(crate) fn build(values: Values, notices: &mut Vec<Notice>) -> Result<Parsed, Stop> {
     let Some(path) = Lookup { values: &values }.optional("runtime-config-file") else {
         return super::build(&values, notices);
     };
     let mut parsed = build_with_file(&values, &path, notices)?;
     parsed.config.reloader = Some(Reloader(Arc::new(move || {
         let Parsed { config, log: settings, .. } =
-            build_with_file(&values, &path, &mut Vec::new())?;
+            build_with_file(&values, &path, &mut Vec::new()).map_err(Stop::into_reason)?;
         Ok(Reloaded { config, commit: Box::new(move || log::set_level(settings.level)) })
     })));
     Ok(parsed)
 }
 
-fn build_with_file(
-    values: &Values,
-    path: &str,
-    notices: &mut Vec<Notice>,
-) -> Result<Parsed, String> {
+fn build_with_file(values: &Values, path: &str, notices: &mut Vec<Notice>) -> Result<Parsed, Stop> {
     let mut all = values.clone();
     all.extend(read(path).map_err(|why| format!("--runtime-config-file {path}: {why}"))?);
     let mut parsed = super::build(&all, notices)?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde::Serialize;
-use tls::{Acceptor, Certificate, Connector, Settings};
+use tls::{Acceptor, Certificate, Connector, RemoteAlert, Settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
@@ -283,7 +283,7 @@ async fn handshake(
     let dialling = async { connector.connect(near, host).await?.read_u8().await };
     // The side that refuses knows why; the other one sees an alert.
     match tokio::join!(accepting, dialling) {
-        (Err(error), Err(alert)) if alert.to_string().starts_with("remote error") => {
+        (Err(error), Err(alert)) if alert.get_ref().is_some_and(|why| why.is::<RemoteAlert>()) => {
             Err(format!("the listener refuses: {error}"))
         }
         (_, Err(error)) => Err(format!("the caller refuses: {error}")),

@@ -20,11 +20,18 @@ const SUITES_OF_13: u8 = 0x13;
 
 /// Replaces the text of an error by Go's, if Go has one.
 pub(crate) fn as_go(error: io::Error) -> io::Error {
-    let Some(text) = error.get_ref().and_then(|e| e.downcast_ref::<Error>()).and_then(text) else {
-        return error;
-    };
-    io::Error::new(error.kind(), text)
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+    match inner.zip(inner.and_then(text)) {
+        Some((Error::AlertReceived(_), text)) => io::Error::new(error.kind(), RemoteAlert(text)),
+        Some((_, text)) => io::Error::new(error.kind(), text),
+        None => error,
+    }
 }
+
+/// The content of an [`io::Error`] if the other side has ended the connection with an alert.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct RemoteAlert(String);
 
 /// The part of a ClientHello that error texts mention.
 #[derive(Debug, Default)]

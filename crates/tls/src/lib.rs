@@ -62,6 +62,7 @@ pub use connector::Connector;
 pub use files::{FileKind, FileStatus, InUse};
 pub use fingerprint::fingerprint;
 pub use generated::{Generated, generate};
+pub use go_errors::RemoteAlert;
 pub use pem::{ENCRYPTED_KEY, is_encrypted_key, public_key};
 pub use reader::Reader;
 pub use refused::Refused;
