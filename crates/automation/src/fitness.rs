@@ -17,6 +17,10 @@ pub enum Duty {
     Lead,
     /// To send its database to a damaged member.
     BeCopied,
+    /// To keep the quorum while another voter stops. A damaged member still votes.
+    KeepQuorum,
+    /// To do that, and serve clients.
+    Serve,
 }
 
 /// A member as the leader sees it.
@@ -57,6 +61,14 @@ impl MemberStatus {
     /// Returns why the member's own status makes it unfit for a duty.
     #[must_use]
     pub fn objection(&self, duty: Duty) -> Option<&'static str> {
+        if matches!(duty, Duty::KeepQuorum | Duty::Serve) {
+            return first([
+                (self.is_stopping, "it is stopping"),
+                (self.is_out_of_space, "its volume is full"),
+                (self.is_stalled, "its disk is stalled"),
+                (duty == Duty::Serve && self.has_wrong_data(), "its data is damaged"),
+            ]);
+        }
         self.data_objection().or(first([
             (
                 duty == Duty::BeCopied

@@ -165,10 +165,7 @@ impl Planner {
 
 impl Candidate {
     fn priority(&self) -> u32 {
-        match &self.status {
-            PeerStatus::Known(status) => status.leader_priority,
-            PeerStatus::Unsupported | PeerStatus::Unreachable => 0,
-        }
+        self.status.known().map_or(0, |status| status.leader_priority)
     }
 }
 

@@ -17,7 +17,7 @@
 
 use std::time::Duration;
 
-use crate::fitness::{LAG_MAX, first};
+use crate::fitness::{Duty, LAG_MAX};
 use crate::{MemberStatus, PeerStatus};
 
 /// Two lost connections within this time are a crash loop. Kubernetes restarts such a container at least every five minutes.
@@ -80,16 +80,11 @@ enum Health {
 /// Returns the health of a member that should have applied `index`, and the reason if it is not healthy.
 fn health(status: &MemberStatus, index: u64) -> (Health, Option<&'static str>) {
     let lags = status.applied.is_some_and(|(applied, _)| index.saturating_sub(applied) > LAG_MAX);
-    let down = first([
-        (status.is_stopping, "it is stopping"),
-        (status.is_out_of_space, "its volume is full"),
-        (status.is_stalled, "its disk is stalled"),
-        (lags, "it lacks entries"),
-    ]);
-    match down {
-        Some(_) => (Health::Down, down),
-        None if status.has_wrong_data() => (Health::Damaged, Some("its data is damaged")),
-        None => (Health::Healthy, None),
+    let down = status.objection(Duty::KeepQuorum).or(lags.then_some("it lacks entries"));
+    match (down, status.objection(Duty::Serve)) {
+        (Some(_), _) => (Health::Down, down),
+        (None, None) => (Health::Healthy, None),
+        (None, damage) => (Health::Damaged, damage),
     }
 }
 
@@ -105,26 +100,25 @@ impl Facts {
         let applied = self.voters.iter().filter_map(|(_, status)| status.known()?.applied);
         let (own, _) = health(&self.own, applied.map(|(index, _)| index).max().unwrap_or(0));
 
-        // A member that runs etcd has no status.
+        // For a member that runs etcd, or that only the others can reach.
         let plain = MemberStatus::default();
         let (mut serving, mut leaving, mut missing) = (0, 1, Vec::new());
         let mut remaining = Vec::new();
         let own_rank = (own, self.has_sound_network(self.id, &self.own), self.id);
         for (id, response) in &self.voters {
-            let is_connected = self.own.connected_members.contains(id);
-            if self.long_silent.contains(id) && self.is_stable_elsewhere(*id) {
-                serving += 1;
-                remaining.push((*id, &plain));
-                continue;
-            }
-            if *response == PeerStatus::Unreachable || !is_connected {
+            let status = if self.long_silent.contains(id) && self.is_stable_elsewhere(*id) {
+                &plain
+            } else if *response != PeerStatus::Unreachable
+                && self.own.connected_members.contains(id)
+            {
+                response.known().unwrap_or(&plain)
+            } else {
                 missing.push((*id, "it does not respond"));
                 continue;
-            }
-            let status = response.known().unwrap_or(&plain);
+            };
             if status.is_leaving || status.is_stopping {
                 leaving += 1;
-            } else if !(status.has_wrong_data() || status.is_out_of_space || status.is_stalled) {
+            } else if status.objection(Duty::Serve).is_none() {
                 serving += 1;
             }
             let (other, reason) = health(status, self.applied_before);

@@ -54,9 +54,6 @@ pub struct MemberStatus {
     pub wants_defrag: bool,
     /// The member defragments its database.
     pub is_defragmenting: bool,
-    /// Number of unfinished requests for a defragmentation. It is not sent.
-    #[serde(skip)]
-    pub defragmentations: usize,
     /// The member takes a backup.
     pub is_backing_up: bool,
     /// The member archives its applied entries.

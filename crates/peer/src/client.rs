@@ -20,7 +20,7 @@ use serving::descriptors::{Permit, Reserve};
 use tokio::time::timeout;
 
 use super::dial::{Connection, DialError, Dialler, address_of, is_refusal};
-use super::{Url, UrlError};
+use super::{CLUSTER_ID, Url, UrlError, cluster_header, id_header};
 
 /// Largest accepted response. Responses are small: a list of members, or a status.
 const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
@@ -75,6 +75,15 @@ impl<'a> Question<'a> {
         Self::new(Method::POST, path).with_body(body)
     }
 
+    /// Creates the request for a member's hash at a revision. [`crate::answers::hash`] decodes the response.
+    #[must_use]
+    pub fn hash(cluster_id: u64, revision: i64) -> Self {
+        let mut headers = cluster_header(cluster_id);
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        let body = serde_json::json!({ "revision": revision }).to_string();
+        Self::get("/members/hashkv").with_headers(headers).with_body(body)
+    }
+
     /// Sets the body.
     #[must_use]
     pub fn with_body(self, body: impl Into<Bytes>) -> Self {
@@ -105,6 +114,14 @@ pub struct Answer {
     pub headers: HeaderMap,
     /// The whole body.
     pub body: Bytes,
+}
+
+impl Answer {
+    /// Returns the cluster of the member that has responded.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<u64> {
+        id_header(&self.headers, CLUSTER_ID)
+    }
 }
 
 /// Reasons why a request failed.
@@ -184,6 +201,14 @@ impl PeerClient {
             self.read(&url, response, connection).await
         };
         timeout(limit, answered).await.unwrap_or(Err(CallError::TimedOut(limit)))
+    }
+
+    /// Sends a GET request.
+    ///
+    /// # Errors
+    /// As for [`Self::call`].
+    pub async fn get(&self, url: &str, path: &str, limit: Duration) -> Result<Answer, CallError> {
+        self.call(url, Question::get(path), limit).await
     }
 
     /// Sends a request to `url`, and returns the response before its body has arrived.

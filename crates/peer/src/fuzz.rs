@@ -244,7 +244,13 @@ impl Member {
             poller: Arc::new(crate::Poller::new().expect("three file descriptors are free")),
         };
         let told: Arc<dyn Host> = Arc::clone(&host) as _;
-        let transport = Transport::new(identity(LOCAL), options, told, Handle::current());
+        let transport = Transport::new(
+            identity(LOCAL),
+            options,
+            crate::SizeLimits::default(),
+            told,
+            Handle::current(),
+        );
         transport.add_peer(PEER.0, &identity(PEER).peer_urls);
         Self { transport, host, disk }
     }

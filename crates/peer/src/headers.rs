@@ -11,7 +11,7 @@ pub(crate) const SERVER_VERSION: HeaderName = HeaderName::from_static("x-server-
 /// The oldest cluster version that the caller supports.
 pub(crate) const MIN_CLUSTER_VERSION: HeaderName = HeaderName::from_static("x-min-cluster-version");
 /// The sender's cluster id, in requests and responses.
-pub(crate) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 /// The caller's peer URLs.
 pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// The id of the member that a stream request is addressed to.
@@ -19,6 +19,19 @@ pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 
 /// Oldest cluster version that this member supports; the same for all versions 3.x.
 const OLDEST_CLUSTER: MajorMinor = MajorMinor { major: 3, minor: 0 };
+
+/// Returns the header that names a cluster.
+#[must_use]
+pub fn cluster_header(cluster_id: u64) -> HeaderMap {
+    let id = HeaderValue::try_from(format!("{cluster_id:x}"));
+    id.into_iter().map(|id| (CLUSTER_ID, id)).collect()
+}
+
+/// Returns the member or cluster ID in a header.
+#[must_use]
+pub fn id_header(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> Option<u64> {
+    u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
+}
 /// Version assumed if the header is missing.
 const VERSION_IF_MISSING: MajorMinor = MajorMinor { major: 2, minor: 0 };
 
@@ -62,11 +75,7 @@ impl Identity {
 
     /// Returns the headers of all other responses.
     pub(crate) fn answer_headers(&self) -> HeaderMap {
-        let mut headers = HeaderMap::new();
-        if let Ok(id) = HeaderValue::from_str(&format!("{:x}", self.cluster_id)) {
-            headers.insert(CLUSTER_ID, id);
-        }
-        headers
+        cluster_header(self.cluster_id)
     }
 
     fn version(&self) -> MajorMinor {

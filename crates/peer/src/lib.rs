@@ -88,11 +88,11 @@ use self::callers::Callers;
 use self::channels::{Channels, MemberKind};
 pub use self::client::{Answer, CallError, PeerClient, Question};
 pub use self::dial::{DialError, Dialler};
-pub use self::headers::Identity;
+pub use self::headers::{CLUSTER_ID, Identity, cluster_header, id_header};
 pub use self::member_row::MemberRow;
 use self::metrics::PeerTable;
 pub use self::poller::{Polled, Poller};
-pub use self::serve::{serve, serve_with_timeouts};
+pub use self::serve::serve;
 pub use self::size_limits::SizeLimits;
 use self::status::LogThrottle;
 pub use self::timeouts::{Timeouts, time_to_read};
@@ -280,17 +280,6 @@ impl Transport {
     pub fn new(
         identity: Identity,
         options: Options,
-        host: Arc<dyn Host>,
-        runtime: Handle,
-    ) -> Arc<Self> {
-        Self::with_limits(identity, options, SizeLimits::default(), host, runtime)
-    }
-
-    /// Like [`Transport::new`], with the given size limits.
-    #[must_use]
-    pub fn with_limits(
-        identity: Identity,
-        options: Options,
         sizes: SizeLimits,
         host: Arc<dyn Host>,
         runtime: Handle,
@@ -422,28 +411,21 @@ impl Transport {
         if !known.is_disconnected {
             remote.start(member_kind);
         }
-        match member_kind {
-            MemberKind::Peer => {
-                known.peers.insert(id, remote);
-                tracing::info!(
-                    local_member_id = format!("{:x}", self.shared.identity.member_id),
-                    remote_peer_id = format!("{id:x}"),
-                    remote_peer_urls = ?log_format::url_texts(urls),
-                    "added remote peer"
-                );
-                if let Some(remote) = known.remotes.remove(&id) {
-                    remote.stop();
-                }
-            }
-            MemberKind::Remote => {
-                known.remotes.insert(id, remote);
-                tracing::info!(
-                    local_member_id = format!("{:x}", self.shared.identity.member_id),
-                    remote_peer_id = format!("{id:x}"),
-                    remote_peer_urls = ?log_format::url_texts(urls),
-                    "added new remote peer"
-                );
-            }
+        let (members, message) = match member_kind {
+            MemberKind::Peer => (&mut known.peers, "added remote peer"),
+            MemberKind::Remote => (&mut known.remotes, "added new remote peer"),
+        };
+        members.insert(id, remote);
+        tracing::info!(
+            local_member_id = format!("{:x}", self.shared.identity.member_id),
+            remote_peer_id = format!("{id:x}"),
+            remote_peer_urls = ?log_format::url_texts(urls),
+            "{message}"
+        );
+        if matches!(member_kind, MemberKind::Peer)
+            && let Some(remote) = known.remotes.remove(&id)
+        {
+            remote.stop();
         }
     }
 

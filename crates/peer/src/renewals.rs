@@ -181,7 +181,7 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         tokio::spawn(async move {
             let (_stop, stopping) = watch::channel(false);
-            crate::serve(listener, None, routes, None, stopping).await;
+            crate::serve(crate::Timeouts::DEFAULT, listener, None, routes, None, stopping).await;
         });
         (url, requests)
     }

@@ -75,17 +75,6 @@ impl Limits {
 /// Serves the routes until `stopping` is true, then closes all connections. Without TLS, connections that begin with HTTP/2 go
 /// to `http2`, if it is given.
 pub async fn serve(
-    listener: impl Into<BoundSocket>,
-    tls: Option<Acceptor>,
-    routes: Router,
-    http2: Option<mpsc::Sender<Socket>>,
-    stopping: watch::Receiver<bool>,
-) {
-    serve_with_timeouts(Timeouts::DEFAULT, listener, tls, routes, http2, stopping).await;
-}
-
-/// Like [`serve`], with the given timeouts.
-pub async fn serve_with_timeouts(
     timeouts: Timeouts,
     listener: impl Into<BoundSocket>,
     tls: Option<Acceptor>,

@@ -1,5 +1,6 @@
 //! Formats values as in etcd's log.
 
+#[cfg(any(test, feature = "log-capture"))]
 pub mod lines;
 mod transfer;
 

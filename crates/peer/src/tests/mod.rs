@@ -161,7 +161,8 @@ impl Member {
         let options =
             Options { dialler, snap_dir: disk.dir(), metrics: Arc::default(), streams, poller };
         let asked: Arc<dyn Host> = Arc::clone(&host) as _;
-        let transport = Transport::new(identity, options, asked, Handle::current());
+        let transport =
+            Transport::new(identity, options, SizeLimits::default(), asked, Handle::current());
         let (stop, stopping) = watch::channel(false);
         let routes = transport.routes();
         let serving =

@@ -23,7 +23,7 @@ async fn answering(answer: String) -> (String, watch::Sender<bool>) {
     let url = format!("http://{}", listener.local_addr().unwrap());
     let routes = Router::new().route("/raft/probing", get(async move || answer));
     let (stop, stopping) = watch::channel(false);
-    tokio::spawn(serve(listener, None, routes, None, stopping));
+    tokio::spawn(serve(Timeouts::DEFAULT, listener, None, routes, None, stopping));
     (url, stop)
 }
 

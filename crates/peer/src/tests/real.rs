@@ -30,7 +30,7 @@ impl Pair {
             }
             sleep(Duration::from_millis(50)).await;
         };
-        let cluster = members.headers.get(headers::CLUSTER_ID).unwrap().to_str().unwrap();
+        let cluster = members.headers.get(CLUSTER_ID).unwrap().to_str().unwrap();
         let cluster = headers::parse_id(cluster).unwrap();
         let members: serde_json::Value = serde_json::from_slice(&members.body).unwrap();
         let id_of = |url: &str| {

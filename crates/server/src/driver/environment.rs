@@ -44,7 +44,7 @@ pub(crate) struct MemberEnvironment {
     pub(crate) runtime: Arc<RuntimeConfig>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) raft_status: Arc<RaftStatus>,
-    pub(crate) quarantine: Arc<crate::pipeline::quarantine::Quarantine>,
+    pub(crate) health: Arc<crate::pipeline::health::Health>,
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) access: Arc<Access>,
     pub(crate) peers: Arc<Peers>,
@@ -91,7 +91,7 @@ impl MemberEnvironment {
         let (Some(op), Some(outcome)) = (applied.op, &applied.outcome) else { return };
         let Metrics { applying, leases, .. } = &*self.metrics;
         applying.applied(op, outcome, took);
-        leases.applied(op, outcome);
+        leases.applied(outcome);
         if op == "Compaction" && outcome.is_ok() {
             applying.index_compactions.observe(took);
         }
@@ -99,7 +99,10 @@ impl MemberEnvironment {
             applying.slow.count();
         }
         if let Some(events) = &applied.events {
-            if op == "LeaseRevoke" {
+            if matches!(
+                outcome,
+                Ok(machine::Answer { response: machine::Response::LeaseRevoke(_), .. })
+            ) {
                 applying.revoked(events.events.len());
             }
             let is_put = |event: &&mvcc::watch::Event| {
@@ -317,7 +320,7 @@ impl Environment for MemberEnvironment {
     }
 
     fn space_changed(&mut self, status: &stages::SpaceStatus, space: &stages::Space) {
-        let before = self.raft_status.set_space(status.clone());
+        let before = self.health.space.send_replace(status.clone());
         match (before.is_short, status.is_short) {
             (false, true) => tracing::warn!(
                 database_volume_free = gotext::format_bytes(space.db_free_bytes),
@@ -438,7 +441,7 @@ impl Environment for MemberEnvironment {
     }
 
     fn quarantine_changed(&mut self, is_quarantined: bool) {
-        if is_quarantined { self.quarantine.begin() } else { self.quarantine.end() }
+        self.health.quarantined.set(is_quarantined);
     }
 
     fn resumed(&mut self, machine: &Machine) {

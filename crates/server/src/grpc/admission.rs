@@ -29,7 +29,7 @@ use crate::observe::log_format;
 use crate::observe::metrics::calls::CLIENT_API_VERSION;
 use crate::observe::traffic::Client;
 use crate::ops::alarms;
-use crate::pipeline::quarantine;
+use crate::pipeline::health::Needs;
 use crate::state::Server;
 use crate::state::rate_limits::range_has_prefix;
 
@@ -149,8 +149,10 @@ fn check_member(
     let server = call.server();
     let needs_user =
         || call.method().permission != Permission::Anyone && server.access.is_enabled();
-    if server.quarantine.is_active() && (!call.method().in_quarantine || needs_user()) {
-        return Err(Status::unavailable(quarantine::MESSAGE));
+    if let Some(refusal) = server.health.refusal(Needs::IntactData)
+        && (!call.method().in_quarantine || needs_user())
+    {
+        return Err(Status::unavailable(refusal));
     }
     let learner_serves = || match call.method().learner {
         Learner::Never => false,
@@ -193,8 +195,7 @@ fn check_quota(server: &Arc<Server>, cost_bytes: u64) -> Result<(), Status> {
         return Ok(());
     }
     let (member_id, kind) = (server.local.member_id, AlarmType::Nospace);
-    let active = server.cluster.get().alarms.list(kind.into());
-    if !active.iter().any(|alarm| alarm.member_id == member_id) {
+    if !server.cluster.get().has_alarm(member_id, kind) {
         log_format::over_quota(&server.runtime.get());
         let server = Arc::clone(server);
         tokio::spawn(async move {

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use proto::etcdserverpb::{
-    RangeRequest, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
+    ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
 };
 use proto::mvccpb::KeyValue;
 use proto::mvccpb::event::EventType;
@@ -33,17 +33,9 @@ pub(super) async fn campaign(
     let CampaignRequest { name, lease, value } = request;
     let caller = Caller::new(call).authenticated().await?;
     let lease = caller.lease(lease).await?;
-    let prefix = local_client::prefix_of(&name);
-    let key = local_client::key_of(&prefix, lease);
-    let own_key = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let request = TxnRequest {
-        compare: vec![local_client::created_at(key.clone(), 0)],
-        success: vec![local_client::put_op(key.clone(), value.clone(), lease)],
-        failure: vec![local_client::range_op(own_key)],
-    };
-    let (joined, mut candidate) = caller.join(prefix, key.clone(), request).await?;
+    let (joined, mut candidate) = caller.join(&name, lease, value.clone(), None).await?;
     let earlier = local_client::found_by(&joined, 0).first();
-    let leader = LeaderKey { name, key, rev: candidate.revision, lease };
+    let leader = LeaderKey { name, key: candidate.key.clone(), rev: candidate.revision, lease };
     if earlier.is_some_and(|kv| kv.value != value)
         && let Err(error) = put_if_leader(&caller, &leader, value).await
     {

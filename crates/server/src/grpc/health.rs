@@ -12,6 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::Call;
+use crate::pipeline::health::Health;
 use crate::state::Server;
 
 /// Returns the status to report while this many defragmentations are in progress.
@@ -20,10 +21,10 @@ fn status_of(defragmentations: usize) -> ServingStatus {
 }
 
 fn current(server: &Server) -> ServingStatus {
-    if server.quarantine.is_active() {
+    if server.health.quarantined.is_set() {
         return ServingStatus::NotServing;
     }
-    status_of(*server.storage.defragmentations.borrow())
+    status_of(*server.health.not_serving.borrow())
 }
 
 fn answer(status: ServingStatus) -> HealthCheckResponse {
@@ -50,13 +51,11 @@ pub(super) async fn watch(call: &Call, request: HealthCheckRequest) -> Result<Bo
     // status does not give the reason: etcd's gRPC library sends the same one.
     let end = Status::cancelled("Stream has ended.");
     if request.service.is_empty() {
-        let counts = WatchStream::new(call.server().storage.defragmentations.subscribe());
-        let quarantines = WatchStream::from_changes(call.server().quarantine.changes());
+        let Health { not_serving, quarantined, .. } = &*call.server().health;
+        let counts = WatchStream::new(not_serving.subscribe());
+        let quarantines = WatchStream::from_changes(quarantined.changes());
         // A quarantine looks like one more defragmentation.
-        let mut latest = [
-            *call.server().storage.defragmentations.borrow(),
-            call.server().quarantine.is_active().into(),
-        ];
+        let mut latest = [*not_serving.borrow(), quarantined.is_set().into()];
         let updates =
             counts.map(|count| (0, count)).merge(quarantines.map(|is_on| (1, is_on.into())));
         let counts = updates.map(move |(source, count)| {

@@ -133,15 +133,23 @@ impl Caller {
         Ok(given)
     }
 
-    /// Runs the transaction that creates a candidate's key. If the key exists already, the transaction's first operation must
-    /// return it. The transaction completes even if the client cancels this call; a key that it created is then deleted.
+    /// Creates a candidate's key under a name, or reads it if it exists already. `then` is the transaction's second operation.
+    /// The transaction completes even if the client cancels this call; a key that it created is then deleted.
     pub(super) async fn join(
         &self,
-        prefix: Bytes,
-        key: Bytes,
-        request: TxnRequest,
+        name: &[u8],
+        lease: i64,
+        value: Bytes,
+        then: Option<RequestOp>,
     ) -> Result<(TxnResponse, Candidate), Status> {
-        let caller = self.clone();
+        let (caller, prefix) = (self.clone(), prefix_of(name));
+        let key = key_of(&prefix, lease);
+        let ops = |first| [first].into_iter().chain(then.clone()).collect();
+        let request = TxnRequest {
+            compare: vec![created_at(key.clone(), 0)],
+            success: ops(put_op(key.clone(), value, lease)),
+            failure: ops(range_op(RangeRequest { key: key.clone(), ..RangeRequest::default() })),
+        };
         let joining = tokio::spawn(async move {
             let joined = caller.txn(request).await?;
             let revision = match found_by(&joined, 0) {

@@ -4,7 +4,7 @@
 //!
 //! Upstream: `server/etcdserver/api/v3lock`, `client/v3/concurrency/mutex.go` (3.5).
 
-use proto::etcdserverpb::{RangeRequest, TxnRequest};
+use bytes::Bytes;
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::Status;
 
@@ -15,16 +15,9 @@ pub(super) async fn lock(call: &Call, request: LockRequest) -> Result<LockRespon
     let LockRequest { name, lease } = request;
     let caller = Caller::new(call).authenticated().await?;
     let lease = caller.lease(lease).await?;
-    let prefix = local_client::prefix_of(&name);
-    let key = local_client::key_of(&prefix, lease);
-    let own_key = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-    let owner = local_client::range_op(local_client::oldest_below(&prefix));
-    let request = TxnRequest {
-        compare: vec![local_client::created_at(key.clone(), 0)],
-        success: vec![local_client::put_op(key.clone(), bytes::Bytes::new(), lease), owner.clone()],
-        failure: vec![local_client::range_op(own_key), owner],
-    };
-    let (joined, mut candidate) = caller.join(prefix, key.clone(), request).await?;
+    let owner = local_client::range_op(local_client::oldest_below(&local_client::prefix_of(&name)));
+    let (joined, mut candidate) = caller.join(&name, lease, Bytes::new(), Some(owner)).await?;
+    let key = candidate.key.clone();
     let oldest = local_client::found_by(&joined, 1).first();
     if oldest.is_none_or(|owner| owner.create_revision == candidate.revision) {
         candidate.keep_key();

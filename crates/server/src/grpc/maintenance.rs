@@ -23,8 +23,8 @@ use crate::observe::log_format::Transfer;
 use crate::ops::downgrade::{self, DowngradeError};
 use crate::ops::snapshot::{Chunk, Snapshot};
 use crate::ops::{alarms, maintenance};
+use crate::pipeline::health::QUARANTINED;
 use crate::pipeline::pacer::Pacer;
-use crate::pipeline::quarantine;
 use crate::state::Server;
 
 /// Snapshot chunks that are read ahead of the client.
@@ -39,8 +39,8 @@ pub(super) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
 
 pub(super) async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Status> {
     let mut status = maintenance::status(call.server());
-    if call.server().quarantine.is_active() {
-        status.errors.push(quarantine::MESSAGE.to_owned());
+    if call.server().health.quarantined.is_set() {
+        status.errors.push(QUARANTINED.to_owned());
     } else if call.server().storage.has_wrong_checksum() {
         status.errors.push(automation::reconfigure::DAMAGED.to_owned());
     }
@@ -107,9 +107,9 @@ async fn execute_downgrade(
     target: &str,
 ) -> Result<Version, DowngradeError> {
     match action {
-        DowngradeAction::Validate => return downgrade::validate(&server.raft, target).await,
-        DowngradeAction::Enable => downgrade::enable(&server.raft, target).await?,
-        DowngradeAction::Cancel => match downgrade::cancel(&server.raft).await {
+        DowngradeAction::Validate => return downgrade::validate(server, target).await,
+        DowngradeAction::Enable => downgrade::enable(server, target).await?,
+        DowngradeAction::Cancel => match downgrade::cancel(server).await {
             Ok(()) => {}
             Err(error) if !server.local.version.downgrade_ignores_cancel_errors() => {
                 return Err(error);
@@ -117,7 +117,7 @@ async fn execute_downgrade(
             Err(error) => tracing::warn!(%error, "failed to cancel downgrade"),
         },
     }
-    downgrade::cluster_version(&server.raft)
+    downgrade::cluster_version(server)
 }
 
 /// Reads the snapshot on a blocking thread, with pauses during the time `paced`. The thread ends when the client leaves.

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::pipeline::quarantine;
+use crate::pipeline::health::QUARANTINED;
 use crate::state::Server;
 
 /// Ends a watch or keep-alive stream while the disk is stalled, so that its client moves to another member.
@@ -23,16 +23,16 @@ pub(super) struct StallGuard {
 
 impl StallGuard {
     pub(super) fn start(server: &Arc<Server>) -> Self {
-        let quarantined = server.quarantine.begun();
+        let quarantined = server.health.quarantined.wait_for(true);
         let (server, begun) = (Arc::clone(server), Instant::now());
         let stall = async move {
-            let mut changes = server.raft.status.stalls();
+            let mut changes = server.health.stall.subscribe();
             loop {
                 // Fails only if the sender is dropped, but `server` owns it.
                 let _ = changes.wait_for(Option::is_some).await;
                 tokio::time::sleep_until(begun + server.config.election).await;
                 if changes.borrow_and_update().is_some() {
-                    if has_other_voter(&server) {
+                    if server.other_members().iter().any(|member| !member.is_learner) {
                         return;
                     }
                     let _ = changes.changed().await;
@@ -42,7 +42,7 @@ impl StallGuard {
         let end = async move {
             tokio::select! {
                 biased;
-                () = quarantined => quarantine::MESSAGE,
+                () = quarantined => QUARANTINED,
                 () = stall => "etcdserver: disk is stalled",
             }
         };
@@ -63,14 +63,6 @@ impl std::fmt::Debug for StallGuard {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("StallGuard").field("has_ended", &self.stall.is_none()).finish()
     }
-}
-
-fn has_other_voter(server: &Server) -> bool {
-    let known = server.cluster.get();
-    known
-        .membership
-        .members()
-        .any(|member| member.id != server.local.member_id && !member.is_learner)
 }
 
 #[cfg(test)]
@@ -101,7 +93,7 @@ mod tests {
         // Repeated, because the task reports what it finds itself.
         let stall = async {
             loop {
-                server.raft.status.set_stalled(Some(Stage::Commit));
+                server.health.stall.send_replace(Some(Stage::Commit));
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };

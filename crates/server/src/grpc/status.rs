@@ -23,7 +23,7 @@ pub(crate) fn of(refusal: &Refusal) -> Status {
         Refusal::TooLarge => Error::RequestTooLarge.into(),
         // In etcd the context of the proposal expires here, and the client gets Go's text for it.
         Refusal::NoLeaderInTime => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
-        Refusal::Quarantined => Status::unavailable(crate::pipeline::quarantine::MESSAGE),
+        Refusal::Quarantined => Status::unavailable(crate::pipeline::health::QUARANTINED),
         Refusal::Dropped => Status::new(Code::Unknown, "raft proposal dropped"),
         Refusal::Timeout(ProposalTimeout::LeaderFailure) => Error::TimeoutDueToLeaderFail.into(),
         Refusal::Timeout(ProposalTimeout::ConnectionLoss) => {

@@ -13,6 +13,10 @@ pub(super) fn error(status: StatusCode, text: &str) -> Response {
     (status, headers, format!("{text}\n")).into_response()
 }
 
+pub(super) fn unavailable(text: &str) -> Response {
+    error(StatusCode::SERVICE_UNAVAILABLE, text)
+}
+
 pub(super) fn not_found() -> Response {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }

@@ -25,7 +25,7 @@ use super::{error, method_not_allowed, not_found};
 use crate::grpc;
 use crate::ops::alarms;
 use crate::pipeline::address_wait;
-use crate::pipeline::quarantine;
+use crate::pipeline::health::QUARANTINED;
 use crate::state::Server;
 
 /// A condition for this member to be healthy.
@@ -54,10 +54,10 @@ impl Check {
     /// Runs the check. The error says what is wrong.
     async fn run(self, server: &Server) -> Result<(), String> {
         match self {
-            Self::DataCorruption if server.quarantine.is_active() => {
-                Err(quarantine::MESSAGE.to_owned())
+            Self::DataCorruption if server.health.quarantined.is_set() => {
+                Err(QUARANTINED.to_owned())
             }
-            Self::SerializableRead if server.quarantine.is_active() => Ok(()),
+            Self::SerializableRead if server.health.quarantined.is_set() => Ok(()),
             Self::DataCorruption if server.cluster.get().alarms.stands(AlarmType::Corrupt) => {
                 Err("alarm activated: CORRUPT".to_owned())
             }
@@ -65,7 +65,7 @@ impl Check {
                 Err("not supported for learner".to_owned())
             }
             Self::DataCorruption | Self::NonLearner => Ok(()),
-            Self::Disk => match server.raft.status.stalled() {
+            Self::Disk => match server.health.stalled() {
                 Some(stage) => Err(format!("{} is stalled", stage.name())),
                 None => Ok(()),
             },
@@ -236,7 +236,7 @@ async fn unhealthy_reason(
     excluded: &[String],
     is_serializable: bool,
 ) -> Option<String> {
-    if server.quarantine.is_active() {
+    if server.health.quarantined.is_set() {
         tracing::warn!("serving /health false; member is quarantined");
         return Some("QUARANTINED".to_owned());
     }

@@ -11,37 +11,34 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::body::to_bytes;
-use axum::extract::{Path, Request, State};
+use axum::extract::{FromRequest, Path, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
-use machine::Membership;
-use peer::{MemberRow, renewals, requests};
+use peer::{CLUSTER_ID, MemberRow, renewals, requests};
 use prost::Message as _;
 use proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader};
 use proto::leasepb::LeaseInternalResponse;
 use serde_json::json;
 
 use super::audit::Audited;
-use super::{error, method_not_allowed, not_found};
+use super::errors::{error, method_not_allowed, not_found, unavailable};
 use crate::config::{Config, Url};
 use crate::grpc;
 use crate::observe::audit::Class;
 use crate::ops::facts;
 use crate::ops::leases::{self, LeaseError, LeaseLookup};
 use crate::ops::maintenance::{self, MaintenanceError};
-use crate::pipeline::quarantine;
+use crate::pipeline::health::Needs;
 use crate::state::Server;
 
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
 const NOT_PRIMARY: &str = "not a primary lessor";
-
-const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
 /// Whether the peer port also serves gRPC, as etcd 3.5 does unless it uses TLS there. If the client port serves only clients with
 /// a certificate, so that it knows them all, the peer port serves none. Neither does a TCP peer port if clients are restricted to
@@ -59,67 +56,70 @@ pub(crate) fn serves_grpc(server: &Server, has_tls: bool) -> bool {
         && !is_local_only
 }
 
-/// Builds the router for these paths.
-pub(crate) fn routes(server: &Arc<Server>) -> Router {
-    Router::new()
-        .route("/version", any(version))
-        .route("/members", any(members))
-        .route("/members/promote/{id}", any(promote))
-        .route("/members/promote/{id}/forwarded", any(promotion::is_forwarded))
-        .route("/members/hashkv", any(hash_kv))
-        .route("/leases", any(keep_alive))
-        .route("/leases/internal", any(time_to_live))
-        .route(renewals::PATH, any(keep_alive_batch))
-        .route("/downgrade/enabled", any(downgrade_enabled))
-        .route_layer(from_fn_with_state(Arc::clone(server), refuse_while_full))
-        .route(automation::STATUS_PATH, any(job_status))
-        .route(facts::PATH, any(member_facts))
-        .fallback(async || not_found())
-        .with_state(Arc::clone(server))
+/// A condition for serving a request.
+#[derive(Debug, Clone, Copy)]
+enum Condition {
+    Get,
+    Health(Needs),
 }
 
-/// A member that refuses clients falls behind. A new member that got its list of members would exit.
-async fn refuse_while_full(
-    State(server): State<Arc<Server>>,
+/// Builds the router for these paths. The first condition that fails gives the error.
+pub(crate) fn routes(server: &Arc<Server>) -> Router {
+    use Condition::{Get, Health};
+    // A new member that got an outdated list of members would exit.
+    const CURRENT: Condition = Health(Needs::CurrentData);
+    // A wrong hash would make the leader raise the CORRUPT alarm, which stops all writes. A request about a lease is repeated, and
+    // reaches the next leader.
+    const INTACT: Condition = Health(Needs::IntactData);
+    let routes: [(_, &'static [Condition], _); 11] = [
+        ("/version", &[CURRENT, Get], any(version)),
+        ("/members", &[CURRENT, Get], any(members)),
+        ("/members/promote/{id}", &[CURRENT], any(promote)),
+        ("/members/promote/{id}/forwarded", &[CURRENT], any(promotion::is_forwarded)),
+        ("/members/hashkv", &[CURRENT, Get, INTACT], any(hash_kv)),
+        ("/leases", &[CURRENT, INTACT], any(keep_alive)),
+        ("/leases/internal", &[CURRENT, INTACT], any(time_to_live)),
+        (renewals::PATH, &[CURRENT, INTACT], any(keep_alive_batch)),
+        ("/downgrade/enabled", &[CURRENT, Get], any(downgrade_enabled)),
+        (automation::STATUS_PATH, &[Get], any(job_status)),
+        (facts::PATH, &[Get], any(member_facts)),
+    ];
+    let mut router = Router::new().fallback(async || not_found());
+    for (path, conditions, handler) in routes {
+        let admission = from_fn_with_state((Arc::clone(server), conditions), admit);
+        router = router.route(path, handler.layer(admission));
+    }
+    router.with_state(Arc::clone(server))
+}
+
+/// Runs a route's handler if the request meets its conditions.
+async fn admit(
+    State((server, conditions)): State<(Arc<Server>, &'static [Condition])>,
     request: Request,
     next: Next,
 ) -> Response {
-    if *server.refuses_clients.borrow() {
-        return error(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "member is out of disk space, or is catching up after that",
-        );
+    let refusal = conditions.iter().find_map(|condition| match *condition {
+        Condition::Get => (request.method() != Method::GET).then(method_not_allowed),
+        Condition::Health(needs) => server.health.refusal(needs).map(unavailable),
+    });
+    match refusal {
+        Some(refusal) => refusal,
+        None => next.run(request).await,
     }
-    next.run(request).await
 }
 
-async fn version(State(server): State<Arc<Server>>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
+async fn version(State(server): State<Arc<Server>>) -> Response {
     super::version::response(&server)
 }
 
 /// Only retcd has this path.
-async fn job_status(State(server): State<Arc<Server>>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
-    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-    let body = json!(server.status()).to_string();
-    with_cluster_id(&server, (headers, body).into_response())
+async fn job_status(State(server): State<Arc<Server>>) -> Response {
+    json_response(&server, json!(server.status()).to_string())
 }
 
 /// Only retcd has this path.
-async fn member_facts(State(server): State<Arc<Server>>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
-    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-    with_cluster_id(
-        &server,
-        (headers, json!(facts::collect_for_peers(&server).await).to_string()).into_response(),
-    )
+async fn member_facts(State(server): State<Arc<Server>>) -> Response {
+    json_response(&server, json!(facts::collect_for_peers(&server).await).to_string())
 }
 
 async fn promote(
@@ -132,44 +132,28 @@ async fn promote(
     if let Ok(id) = id.parse::<u64>() {
         audited.details().id("target_member", id);
     }
-    audited.end(
-        promotion::promote(State(Arc::clone(&server)), head.method, Path(id), head.headers).await,
-    )
+    let response = promotion::promote(&server, &head, &id).await;
+    audited.end(with_cluster_id(&server, response))
 }
 
-async fn members(State(server): State<Arc<Server>>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
-    list(&server, rows(&server.cluster.get().membership))
-}
-
-fn rows(membership: &Membership) -> Vec<MemberRow> {
-    membership.members().map(MemberRow::from).collect()
+async fn members(State(server): State<Arc<Server>>) -> Response {
+    list(&server, server.cluster.get().membership.members().map(MemberRow::from).collect())
 }
 
 fn list(server: &Server, rows: Vec<MemberRow>) -> Response {
-    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-    with_cluster_id(server, (headers, format!("{}\n", json!(rows))).into_response())
+    json_response(server, format!("{}\n", json!(rows)))
 }
 
-fn with_cluster_id(server: &Server, mut response: Response) -> Response {
-    if let Ok(id) = HeaderValue::try_from(format!("{:x}", server.local.cluster_id)) {
-        response.headers_mut().insert(CLUSTER_ID, id);
-    }
-    response
+fn json_response(server: &Server, body: String) -> Response {
+    with_cluster_id(server, ([(header::CONTENT_TYPE, "application/json")], body))
+}
+
+fn with_cluster_id(server: &Server, response: impl IntoResponse) -> Response {
+    (peer::cluster_header(server.local.cluster_id), response).into_response()
 }
 
 async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Response {
-    if request.method() != Method::GET {
-        return method_not_allowed();
-    }
-    // A different hash would make the leader's corruption check raise the CORRUPT alarm, which stops all writes.
-    if server.quarantine.is_active() {
-        return quarantined();
-    }
-    let given =
-        request.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok()).map(str::to_owned);
+    let given = request.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok());
     if given.is_some_and(|id| id != format!("{:x}", server.local.cluster_id)) {
         return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
     }
@@ -208,26 +192,22 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
     if server.local.version.has_hash_revision() {
         answer["hash_revision"] = json!(hash.hashed.revision);
     }
-    let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-    with_cluster_id(&server, (headers, answer.to_string()).into_response())
+    json_response(&server, answer.to_string())
 }
 
-/// Reads a request about a lease.
-async fn read_lease_request(server: &Server, request: Request) -> Result<Bytes, Response> {
-    // The sender tries again, and reaches the next leader.
-    if server.quarantine.is_active() {
-        return Err(quarantined());
-    }
-    if request.method() != Method::POST {
-        return Err(error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
-    }
-    to_bytes(request.into_body(), BODY_BYTES_MAX)
-        .await
-        .map_err(|_| error(StatusCode::PAYLOAD_TOO_LARGE, "http: request body too large"))
-}
+/// The body of a POST request.
+struct Posted(Bytes);
 
-fn quarantined() -> Response {
-    error(StatusCode::SERVICE_UNAVAILABLE, quarantine::MESSAGE)
+impl FromRequest<Arc<Server>> for Posted {
+    type Rejection = Response;
+
+    async fn from_request(request: Request, _: &Arc<Server>) -> Result<Self, Response> {
+        if request.method() != Method::POST {
+            return Err(error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed"));
+        }
+        let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await.map(Self);
+        body.map_err(|_| error(StatusCode::PAYLOAD_TOO_LARGE, "http: request body too large"))
+    }
 }
 
 fn unreadable() -> Response {
@@ -235,16 +215,10 @@ fn unreadable() -> Response {
 }
 
 fn protobuf(body: Vec<u8>) -> Response {
-    let mut headers = HeaderMap::new();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/protobuf"));
-    (headers, body).into_response()
+    ([(header::CONTENT_TYPE, "application/protobuf")], body).into_response()
 }
 
-async fn keep_alive(State(server): State<Arc<Server>>, request: Request) -> Response {
-    let body = match read_lease_request(&server, request).await {
-        Ok(body) => body,
-        Err(refused) => return refused,
-    };
+async fn keep_alive(State(server): State<Arc<Server>>, Posted(body): Posted) -> Response {
     let Some(id) = requests::lease_to_renew(body) else { return unreadable() };
     match leases::renew_as_leader(&server, lease::LeaseId(id)).await {
         Ok(LeaseLookup::Found(ttl)) => {
@@ -260,20 +234,12 @@ async fn keep_alive(State(server): State<Arc<Server>>, request: Request) -> Resp
 }
 
 /// Only retcd has this path. A renewal that fails or has to wait long is left to a request of its own.
-async fn keep_alive_batch(State(server): State<Arc<Server>>, request: Request) -> Response {
-    let body = match read_lease_request(&server, request).await {
-        Ok(body) => body,
-        Err(refused) => return refused,
-    };
+async fn keep_alive_batch(State(server): State<Arc<Server>>, Posted(body): Posted) -> Response {
     let Some(ids) = renewals::decode(&body) else { return unreadable() };
     renewals::encode(leases::renew_batch_as_leader(&server, ids).await).into_response()
 }
 
-async fn time_to_live(State(server): State<Arc<Server>>, request: Request) -> Response {
-    let body = match read_lease_request(&server, request).await {
-        Ok(body) => body,
-        Err(refused) => return refused,
-    };
+async fn time_to_live(State(server): State<Arc<Server>>, Posted(body): Posted) -> Response {
     let Some(request) = requests::time_to_live_request(body) else { return unreadable() };
     // A committed entry may grant or revoke the lease. On a slow disk, the leader applies it up to two syncs later.
     match leases::catch_up(&server, lease::LeaseId(request.id)).await {
@@ -296,15 +262,11 @@ async fn time_to_live(State(server): State<Arc<Server>>, request: Request) -> Re
     }
 }
 
-async fn downgrade_enabled(State(server): State<Arc<Server>>, method: Method) -> Response {
-    if method != Method::GET {
-        return method_not_allowed();
-    }
+async fn downgrade_enabled(State(server): State<Arc<Server>>) -> Response {
     let response = match server.raft.linearizable().await {
         Ok(()) => {
             let enabled = server.cluster.get().membership.downgrade().enabled;
-            let headers = [(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"))];
-            (headers, enabled.to_string()).into_response()
+            ([(header::CONTENT_TYPE, "text/plain")], enabled.to_string()).into_response()
         }
         Err(refusal) => error(StatusCode::INTERNAL_SERVER_ERROR, &grpc::text_of(&refusal)),
     };

@@ -1,7 +1,7 @@
 //! `POST /retcd/pre-stop` on the metrics listeners: the chart's `preStop` hook asks whether this member may stop.
 //!
 //! [`automation::pre_stop`] decides. The response is 200 (stop), 409 (wait) or 503 (unknown). A request marks the member as
-//! [leaving](crate::state::leaving), and needs no credentials, so the path exists only for clients at 127.0.0.1. Istio's sidecar forwards
+//! [leaving](crate::pipeline::leaving), and needs no credentials, so the path exists only for clients at 127.0.0.1. Istio's sidecar forwards
 //! remote clients from another loopback address.
 
 use std::collections::BTreeMap;
@@ -65,7 +65,7 @@ impl PreStop {
     }
 
     pub(super) async fn respond(&self, server: &Arc<Server>) -> Response {
-        server.leaving.renew(Instant::now());
+        server.health.leaving.renew(Instant::now());
         let mut facts = collect_facts(server).await;
         facts.long_silent = self.record_failures(&facts.voters, Instant::now());
         match facts.verdict() {
@@ -94,11 +94,10 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     let (id, status) = (server.local.member_id, &server.raft.status);
     let applied_before = status.applied().0;
     tokio::time::sleep(APPLY_ALLOWANCE).await;
-    let mut voters = peer_status::fetch(&server.others()).await;
+    let mut voters = peer_status::fetch(server).await;
     tokio::time::sleep(APPLY_ALLOWANCE).await;
     let known = server.cluster.get();
-    let votes = |id: u64| known.membership.members().any(|m| m.id == id && !m.is_learner);
-    voters.retain(|(id, _)| votes(*id));
+    voters.retain(|(id, _)| known.is_voter(*id));
     // Before the losses, so that they include each connection that it lacks.
     let own = server.status();
     let is_just_lost = |id: &u64| {
@@ -109,7 +108,7 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
         id,
         long_silent: Vec::new(),
         just_lost: voters.iter().map(|(id, _)| *id).filter(is_just_lost).collect(),
-        is_voter: votes(id),
+        is_voter: known.is_voter(id),
         leader: Some(status.leader())
             .filter(|leader| *leader != NodeId::NONE)
             .map(|leader| leader.0),

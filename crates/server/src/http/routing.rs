@@ -9,7 +9,7 @@ use axum::response::{IntoResponse as _, Response};
 use serving::{metrics_response, profile};
 
 use super::discard_body::UnreadBody;
-use super::errors::{error, method_not_allowed, not_found, not_grpc};
+use super::errors::{error, method_not_allowed, not_found, not_grpc, unavailable};
 use super::gateway::{self, Gateway};
 use super::v2::{self, OverV3};
 use super::{cors, debug, health, hosts, metrics_page, paths, status_page, version};
@@ -18,12 +18,25 @@ use crate::config::V2Api;
 use crate::driver::watching::Watching;
 use crate::grpc::Services;
 use crate::observe::metrics;
+use crate::pipeline::health::Needs;
 use crate::state::Server;
+use crate::state::v2::V2State;
 
 /// Path prefix of the gateway.
 const GATEWAY: &str = "/v3/";
 /// Path prefix of the gateway in etcd 3.3.
 const OLD_GATEWAY: &str = "/v3beta/";
+
+/// The handler of a path. The texts are the rest of the path, or the target of a redirect.
+enum Route<'a> {
+    StatusPage(&'a str),
+    V2(&'a Arc<V2State>),
+    Gateway(&'a Arc<Gateway>),
+    Profile(&'a str),
+    Version,
+    Vars,
+    Redirect(&'a str),
+}
 
 /// Handles all client requests that are not gRPC calls.
 #[derive(Debug)]
@@ -105,40 +118,53 @@ impl HttpHandler {
         if let Some(response) = health_or_metrics(server, &self.watching, &head, &path).await {
             return response;
         }
-        if config.enable_status_page
-            && let Some(name) = path.strip_prefix(status_page::PATH)
-        {
-            return status_page::answer(server, &self.watching, name, &head).await;
-        }
         let request = Request::from_parts(head, body);
-        if path.starts_with("/v2/")
-            && config.v2 == V2Api::Served
-            && let Some(store) = &server.storage.v2
-        {
-            return v2::answer(server, store, self.over_v3.as_ref(), &path, request).await;
-        }
-        if path.starts_with(GATEWAY)
-            && let Some(gateway) = &self.gateway
-        {
-            return self.call_gateway(gateway, &path, request).await;
-        }
-        if config.enable_pprof
-            && let Some(name) = path.strip_prefix(profile::PREFIX)
-        {
-            let query = request.uri().query().unwrap_or_default();
-            return profile::answer(&config.command_line, name, query).await;
-        }
-        match path.as_str() {
-            "/version" | "/debug/vars" if request.method() != Method::GET => method_not_allowed(),
-            "/version" => version::response(server),
-            "/debug/vars" => debug::vars(server).await,
-            "/debug/pprof" if config.enable_pprof => paths::redirect(profile::PREFIX, &request),
-            "/retcd/ui" if config.enable_status_page => {
-                paths::redirect(status_page::PATH, &request)
+        let Some((route, needs)) = self.find(&path) else { return not_found() };
+        match (route, server.health.refusal(needs)) {
+            // These two send a refusal in their own format.
+            (Route::StatusPage(name), refusal) => {
+                let (head, _) = request.into_parts();
+                status_page::answer(server, &self.watching, name, &head, refusal).await
             }
-            "/v3" if self.gateway.is_some() => paths::redirect(GATEWAY, &request),
-            _ => not_found(),
+            (Route::V2(store), refusal) => {
+                v2::answer(server, store, self.over_v3.as_ref(), &path, request, refusal).await
+            }
+            (_, Some(refusal)) => unavailable(refusal),
+            (Route::Gateway(gateway), None) => self.call_gateway(gateway, &path, request).await,
+            (Route::Profile(name), None) => {
+                let query = request.uri().query().unwrap_or_default();
+                profile::answer(&config.command_line, name, query).await
+            }
+            (Route::Version, None) if request.method() == Method::GET => version::response(server),
+            (Route::Vars, None) if request.method() == Method::GET => debug::vars(server).await,
+            (Route::Version | Route::Vars, None) => method_not_allowed(),
+            (Route::Redirect(to), None) => paths::redirect(to, &request),
         }
+    }
+
+    /// Returns the route of a path, and what it needs of the member's health.
+    fn find<'a>(&'a self, path: &'a str) -> Option<(Route<'a>, Needs)> {
+        use Needs::{IntactData, Nothing};
+        let Server { config, storage, .. } = &*self.server;
+        let (has_page, has_pprof) = (config.enable_status_page, config.enable_pprof);
+        Some(match path {
+            "/version" => (Route::Version, Nothing),
+            "/debug/vars" => (Route::Vars, Nothing),
+            "/debug/pprof" if has_pprof => (Route::Redirect(profile::PREFIX), Nothing),
+            "/retcd/ui" if has_page => (Route::Redirect(status_page::PATH), Nothing),
+            "/v3" if self.gateway.is_some() => (Route::Redirect(GATEWAY), Nothing),
+            // Each of its calls is admitted as a gRPC call.
+            _ if path.starts_with(GATEWAY) => (Route::Gateway(self.gateway.as_ref()?), Nothing),
+            _ if path.starts_with("/v2/") && config.v2 == V2Api::Served => {
+                let is_stats = path.split('/').nth(2) == Some("stats");
+                (Route::V2(storage.v2.as_ref()?), if is_stats { Nothing } else { IntactData })
+            }
+            _ if has_pprof && path.starts_with(profile::PREFIX) => {
+                (Route::Profile(path.strip_prefix(profile::PREFIX)?), Nothing)
+            }
+            _ if has_page => (Route::StatusPage(path.strip_prefix(status_page::PATH)?), IntactData),
+            _ => return None,
+        })
     }
 
     async fn call_gateway(&self, gateway: &Arc<Gateway>, path: &str, request: Request) -> Response {

@@ -330,7 +330,7 @@ async fn quarantined_member_admits_no_user() {
             let response = routes.clone().call(request.unwrap()).await.unwrap();
             assert_eq!(response.status(), status, "{path}");
         }
-        unconnected::server(&member).quarantine.begin();
+        unconnected::server(&member).health.quarantined.set(true);
     }
     member.stop().await;
 }

@@ -13,18 +13,16 @@
 //! settings and need no user. No file is written, except generated certificates.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::http::StatusCode;
-use machine::bootstrap::Founding;
-use peer::{Answer, MemberRow, PeerClient, Question, answers};
-use tokio::sync::watch;
-use tokio::task::JoinSet;
+use futures_util::future::join_all;
+use peer::{Answer, MemberRow, PeerClient, answers};
 
 use super::bootstrap::StartError;
 use super::tls_setup::MemberTls;
+use super::waiting::Waiting;
 use crate::config::Config;
 use crate::listen;
 
@@ -91,17 +89,13 @@ pub async fn ask_peers(config: &Config) -> Result<Verdict, StartError> {
     })?;
     // This reads files, but nothing is served yet.
     let member_tls = MemberTls::load(config)?;
-    let (_stop, stopping) = watch::channel(false);
     let header = [(WAITING, format!("{:x}", own.cluster_id))];
     let routes = Router::new()
         .fallback(move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, header.clone())));
-    let mut listeners = JoinSet::new();
-    for listener in listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await? {
-        let (socket, tls) = listener.into_parts(member_tls.peers.as_ref());
-        listeners.spawn(peer::serve(socket, tls, routes.clone(), None, stopping.clone()));
-    }
+    let listeners = listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await?;
+    let _waiting = Waiting::serve(listeners, &member_tls, routes);
 
-    let (own, client) = (Arc::new(own), Arc::new(PeerClient::new(member_tls.dialler.clone())));
+    let client = PeerClient::new(member_tls.dialler.clone());
     let mut logged = BTreeMap::new();
     loop {
         let replies = ask_all(config, &own, &client).await;
@@ -121,30 +115,23 @@ pub async fn ask_peers(config: &Config) -> Result<Verdict, StartError> {
 }
 
 /// Returns the reply of each other member, by name.
-async fn ask_all(
-    config: &Config,
-    own: &Arc<Identity>,
-    client: &Arc<PeerClient>,
-) -> BTreeMap<String, Reply> {
+async fn ask_all(config: &Config, own: &Identity, client: &PeerClient) -> BTreeMap<String, Reply> {
     let limit = config.peer_dial_limit();
-    let mut server = JoinSet::new();
+    let mut requests = Vec::new();
     for (name, urls) in config.initial_cluster.iter().filter(|(name, _)| *name != config.name) {
-        let (name, urls) = (name.clone(), urls.clone());
-        let (own, client) = (Arc::clone(own), Arc::clone(client));
-        server.spawn(async move {
+        requests.push(async move {
             let mut reply = Err("no peer URL".to_owned());
             for url in urls {
-                let response =
-                    client.call(&url.to_string(), Question::get("/members"), limit).await;
+                let response = client.get(&url.to_string(), "/members", limit).await;
                 reply = response.map_err(|error| error.to_string()).and_then(|r| own.read(&r));
                 if reply.is_ok() {
                     break;
                 }
             }
-            (name, reply)
+            (name.clone(), reply)
         });
     }
-    server.join_all().await.into_iter().collect()
+    join_all(requests).await.into_iter().collect()
 }
 
 /// Combines the replies of all other members. A peer may lag behind, so the latest stage in a member's life wins.
@@ -157,10 +144,7 @@ fn decide(replies: &BTreeMap<String, Reply>) -> Option<Verdict> {
 
 impl Identity {
     fn new(config: &Config) -> Option<Self> {
-        let members = config.initial_cluster.iter().map(|(name, urls)| {
-            (name.clone(), urls.iter().map(ToString::to_string).collect::<Vec<_>>())
-        });
-        let founding = Founding::new(members, &config.initial_cluster_token);
+        let founding = super::joining::founding(config);
         let member = founding.member(&config.name)?;
         let peer_urls = member.peer_urls.iter().cloned().collect();
         let initial_ids = founding.members.iter().map(|member| member.id).collect();
@@ -169,9 +153,7 @@ impl Identity {
 
     /// Reads a response to `GET /members`.
     fn read(&self, response: &Answer) -> Reply {
-        let id =
-            |header| u64::from_str_radix(response.headers.get(header)?.to_str().ok()?, 16).ok();
-        match (id(WAITING), id("x-etcd-cluster-id")) {
+        match (peer::id_header(&response.headers, WAITING), response.cluster_id()) {
             (Some(cluster_id), _) => self.check_cluster(cluster_id).map(|()| Verdict::New),
             (None, Some(cluster_id)) if response.status == StatusCode::OK => {
                 let rows = answers::members(&response.body).map_err(|error| error.to_string())?;

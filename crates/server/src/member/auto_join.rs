@@ -29,6 +29,7 @@ use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use machine::Member;
 use peer::Dialler;
+use peer::id_header;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -41,7 +42,7 @@ use super::probes::Probes;
 use super::serve::Listeners;
 use super::start::run_blocking;
 use super::tls_setup::MemberTls;
-use super::waiting::{Waiting, id_header};
+use super::waiting::Waiting;
 use crate::config::{AutoJoin, ClusterState, Config};
 use crate::listen;
 use crate::state::Server;
@@ -343,7 +344,7 @@ impl<'a> Newcomer<'a> {
             (StatusCode::SERVICE_UNAVAILABLE, serde_json::json!(self.own.greeting).to_string());
         let (dials, begun) = (self.dials.clone(), self.rounds.begun);
         Router::new().fallback(move |headers: HeaderMap| {
-            if let Some(cluster_id) = id_header(&headers, "x-etcd-cluster-id") {
+            if let Some(cluster_id) = id_header(&headers, peer::CLUSTER_ID) {
                 let stream =
                     id_header(&headers, "x-server-from").zip(id_header(&headers, "x-raft-to"));
                 dials.send_modify(|dials| {

@@ -415,6 +415,11 @@ fn log_opened(config: &Config, member: &Member, is_founder: bool) {
     if !version.has_learners_max() && config.max_learners != 1 {
         tracing::warn!("--max-learners has no effect before 3.6, which allows one learner");
     }
+    log_origin(member);
+}
+
+/// Logs whether the member is new, and what a restart has found or repaired.
+fn log_origin(member: &Member) {
     let cluster_id = format!("{:x}", member.cluster_id);
     let local_member_id = format!("{:x}", member.member_id);
     let restart = match &member.origin {

@@ -66,9 +66,6 @@ fn log_skipped(server: &Server, ticks_left: u32, connected: Option<usize>, text:
 }
 
 fn connected(server: &Server) -> BTreeSet<NodeId> {
-    let Some(transport) = server.peers.transport() else { return BTreeSet::new() };
-    let known = server.cluster.get();
-    let others = known.membership.members().filter(|member| member.id != server.local.member_id);
-    let connected = others.filter(|member| transport.active_since(member.id).is_some());
-    connected.map(|member| NodeId(member.id)).collect()
+    let others = server.other_members().into_iter().map(|member| member.id);
+    others.filter(|id| server.peers.active_since(*id).is_some()).map(NodeId).collect()
 }

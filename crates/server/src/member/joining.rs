@@ -12,7 +12,7 @@ use std::time::Duration;
 use axum::http::StatusCode;
 use machine::Version;
 use machine::bootstrap::Founding;
-use peer::{Answer, Dialler, MemberRow, PeerClient, Question, answers};
+use peer::{Answer, Dialler, MemberRow, PeerClient, answers};
 
 use tokio::task::JoinSet;
 
@@ -112,44 +112,39 @@ fn other_urls(config: &Config) -> impl Iterator<Item = &Url> {
     others.flat_map(|(_, urls)| urls)
 }
 
-/// Asks the member at a peer URL for the ids of its cluster and all members; `None` if it gives no valid answer. The reason is in the log.
+/// Asks the member at a peer URL for the IDs of its cluster and all members; `None` without a valid response. The reason is in the log.
 pub(crate) async fn members_of(
     client: &PeerClient,
-    url: &Url,
+    address: &Url,
     limit: Duration,
 ) -> Option<(u64, Vec<MemberRow>)> {
-    let answer = match client.call(&url.to_string(), Question::get("/members"), limit).await {
-        Ok(answer) if answer.status == StatusCode::OK => answer,
-        Ok(Answer { status, .. }) => {
-            tracing::warn!(address = %url, status = status.as_u16(), "failed to get cluster response");
-            return None;
+    match client.get(&address.to_string(), "/members", limit).await {
+        Err(error) => tracing::warn!(%address, %error, "failed to get cluster response"),
+        Ok(Answer { status, .. }) if status != StatusCode::OK => {
+            tracing::warn!(%address, status = status.as_u16(), "failed to get cluster response");
         }
-        Err(error) => {
-            tracing::warn!(address = %url, error = %error, "failed to get cluster response");
-            return None;
-        }
-    };
-    let id = answer.headers.get("x-etcd-cluster-id").and_then(|id| id.to_str().ok());
-    let cluster_id = id.and_then(|id| u64::from_str_radix(id, 16).ok());
-    let rows = answers::members(&answer.body);
-    match (cluster_id, rows) {
-        (Some(cluster_id), Ok(rows)) => Some((cluster_id, rows)),
-        (None, _) => {
-            tracing::warn!(address = %url, "failed to parse the cluster id of a cluster response");
-            None
-        }
-        (_, Err(error)) => {
-            tracing::warn!(address = %url, error = %error, "failed to read a cluster response");
-            None
-        }
+        Ok(response) => match (response.cluster_id(), answers::members(&response.body)) {
+            (Some(cluster_id), Ok(rows)) => return Some((cluster_id, rows)),
+            (None, _) => {
+                tracing::warn!(%address, "failed to parse the cluster id of a cluster response")
+            }
+            (_, Err(error)) => {
+                tracing::warn!(%address, %error, "failed to read a cluster response")
+            }
+        },
     }
+    None
+}
+
+/// Returns the cluster that `--initial-cluster` and the token describe.
+pub(super) fn founding(config: &Config) -> Founding {
+    let texts = |urls: &[Url]| urls.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let members = config.initial_cluster.iter().map(|(name, urls)| (name.clone(), texts(urls)));
+    Founding::new(members, &config.initial_cluster_token)
 }
 
 async fn refuse_second_bootstrap(config: &Config, dialler: &Dialler) -> Result<(), JoinError> {
-    let members = config.initial_cluster.iter().map(|(name, urls)| {
-        (name.clone(), urls.iter().map(ToString::to_string).collect::<Vec<_>>())
-    });
-    let founding = Founding::new(members, &config.initial_cluster_token);
+    let founding = founding(config);
     let Some(own) = founding.member(&config.name).map(|member| member.id) else { return Ok(()) };
     // Ask all members at once: a new member of real etcd accepts the connection, but does not answer yet.
     let mut asked = JoinSet::new();
@@ -197,13 +192,12 @@ pub(super) async fn ask_version(
     let mut is_downgrading = None;
     for url in other_urls(config) {
         let url = url.to_string();
-        if let Ok(answer) = client.call(&url, Question::get("/version"), JOIN_LIMIT).await {
+        if let Ok(answer) = client.get(&url, "/version", JOIN_LIMIT).await {
             clusters.extend(answers::cluster_version(&answer.body));
         }
         // This answer is linearizable, so one is enough.
         if is_downgrading.is_none()
-            && let Ok(answer) =
-                client.call(&url, Question::get("/downgrade/enabled"), JOIN_LIMIT).await
+            && let Ok(answer) = client.get(&url, "/downgrade/enabled", JOIN_LIMIT).await
             && answer.status == StatusCode::OK
         {
             is_downgrading = Some(answer.body.trim_ascii() == b"true");

@@ -20,7 +20,7 @@ pub(crate) async fn publish(server: &Server) {
     let name = server.config.name.clone();
     let client_urls: Vec<String> =
         server.config.advertise_client_urls.iter().map(ToString::to_string).collect();
-    let op = if pre_3_5_members::exist(&server.raft).await {
+    let op = if pre_3_5_members::exist(server).await {
         machine::v2::publication(server.local.member_id, name, client_urls)
     } else {
         Op::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
@@ -55,7 +55,7 @@ pub(crate) async fn publish(server: &Server) {
 /// Publishes the attributes when the member is no longer quarantined.
 pub(crate) async fn after_quarantine(server: Arc<Server>) {
     // Fails only if the sender is dropped, but `server` owns it.
-    let _ = server.quarantine.changes().wait_for(|is_active| !is_active).await;
+    server.health.quarantined.wait_for(false).await;
     publish(&server).await;
 }
 

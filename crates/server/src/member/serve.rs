@@ -84,9 +84,9 @@ impl Member {
         let server = Arc::clone(&self.server);
         let mut published = pin!(async {
             publish::publish(&server).await;
-            cluster_version::settled(&server.raft).await;
+            cluster_version::settled(&server).await;
         });
-        let mut refusing = server.refuses_clients.subscribe();
+        let mut refusing = server.health.refuses_clients.changes();
         loop {
             // A member without disk space cannot publish, and must not let connections wait for that.
             if *refusing.borrow_and_update()
@@ -101,7 +101,7 @@ impl Member {
                     return false;
                 }
                 () = &mut published => break,
-                () = server.quarantine.begun() => {
+                () = server.health.quarantined.wait_for(true) => {
                     self.tasks.spawn(publish::after_quarantine(Arc::clone(&server)));
                     break;
                 }
@@ -139,14 +139,7 @@ impl Member {
             let timeouts = self.server.config.peer_timeouts;
             let mut stopping = self.stopping.subscribe();
             self.listeners.spawn(async move {
-                let serving = peer::serve_with_timeouts(
-                    timeouts,
-                    listener,
-                    tls,
-                    routes,
-                    http2,
-                    stopping.clone(),
-                );
+                let serving = peer::serve(timeouts, listener, tls, routes, http2, stopping.clone());
                 let stopped = async {
                     // An error means that the member is gone, so it has stopped too.
                     let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
@@ -200,8 +193,8 @@ impl Member {
 
     pub(crate) fn connection_options(&self) -> listen::GrpcOptions {
         let mut options = listen::GrpcOptions::of(&self.server.config, &self.server.memory);
-        options.refusing = self.server.refuses_clients.subscribe();
-        options.quarantined = self.server.quarantine.changes();
+        options.refusing = self.server.health.refuses_clients.changes();
+        options.quarantined = self.server.health.quarantined.changes();
         options
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::backup::Tap;
-use automation::MemberStatus;
 use peer::{Dialler, Identity, MemberRow, Options, Transport};
 use stages::apply::Policy;
 use stages::log::LogFiles;
@@ -105,14 +104,15 @@ impl Member {
         let (failures, failed) = Failures::channel(node_sender.clone());
         let preallocator = parts.wal.preallocator();
         let reader = WalReader::new(&parts.wal);
-        let backup_handles = backup::Handles::of(&server, parts.wal.entry_reader());
         let feed = backup::feed(config, &limits);
-        let env = new_environment(
-            &server,
-            epoch,
-            (wal_space_sender, watch_sender),
-            feed.clone().map(Tap::new),
-        );
+        let backup_handles = Arc::new(backup::Handles {
+            server: Arc::clone(&server),
+            wal: parts.wal.entry_reader(),
+            feed: feed.clone(),
+            snap_dir: Arc::clone(&snap_dir),
+        });
+        let env =
+            new_environment(&server, epoch, (wal_space_sender, watch_sender), feed.map(Tap::new));
         let activities = Arc::clone(&env.activities);
         let (streams, poller) = connect_peers(&server, &parts, dialler, joining)?;
         let has_no_peers = founded_alone(config, parts.machine.membership());
@@ -179,7 +179,7 @@ impl Member {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
         }
         let member = Self {
-            backups: Some(BackupTask::start(&backup_handles, feed, snap_dir)),
+            backups: Some(BackupTask::start(backup_handles)),
             server,
             stages,
             failures: failed,
@@ -217,7 +217,7 @@ fn new_pipeline(
         cluster: Arc::new(ClusterView::of(&parts.machine)),
         peers: Arc::new(Peers::new(parts.member_id, node.clone(), dialler.clone())),
         pacer: Arc::new(Pacer::new(Arc::clone(&status))),
-        quarantine: Arc::default(),
+        health: Arc::default(),
         node,
         ids,
         status,
@@ -271,10 +271,9 @@ fn new_server(
             volumes: Volumes::new(Arc::clone(&dirs.snap), wal, backend.clone()),
             v2: machine.v2().map(|store| Arc::new(V2State::new(store.clone(), epoch))),
             compacted: watch::channel(finished_compaction).0,
-            defragmentations: watch::channel(0).0,
         },
         leases: Leases::new(machine.lessor(), epoch),
-        quarantine: Arc::clone(&pipeline.quarantine),
+        health: Arc::clone(&pipeline.health),
         pipeline,
         memory,
         metrics: Arc::clone(&metrics),
@@ -282,14 +281,7 @@ fn new_server(
         certificates: Arc::default(),
         backup_requests: Default::default(),
         forwarded_promotions: Default::default(),
-        jobs: watch::Sender::new(MemberStatus {
-            learner_serves_reads: config.learner_serve_reads,
-            leader_priority: config.leader_priority,
-            ..MemberStatus::default()
-        }),
-        leaving: Default::default(),
-        is_withdrawn: watch::Sender::new(false),
-        refuses_clients: watch::Sender::new(false),
+        jobs: Default::default(),
         websocket_tasks: Arc::default(),
         runtime: Arc::new(RuntimeConfig::new(&config)),
         rate_limits: Default::default(),
@@ -301,7 +293,7 @@ fn new_server(
     });
     server.rate_limits.configure(&server.config);
     // Before the stages start, so that the first sample has no events.
-    server.history.push(facts::sample(&server.raft, &server.traffic, &server.storage));
+    server.history.push(facts::sample(&server));
     server
 }
 
@@ -312,7 +304,7 @@ fn new_environment(
     archive: Option<Tap>,
 ) -> MemberEnvironment {
     let LocalMember { cluster_id, member_id, version } = server.local;
-    let Pipeline { ids, status: raft_status, quarantine, cluster, peers, backlog, .. } =
+    let Pipeline { ids, status: raft_status, health, cluster, peers, backlog, .. } =
         server.pipeline.clone();
     let Storage { backend, compacted, v2, .. } = server.storage.clone();
     MemberEnvironment {
@@ -323,7 +315,7 @@ fn new_environment(
         runtime: Arc::clone(&server.runtime),
         metrics: Arc::clone(&server.metrics),
         raft_status,
-        quarantine,
+        health,
         cluster,
         access: Arc::clone(&server.access),
         peers,
@@ -355,7 +347,7 @@ fn connect_peers(
         .map_err(|source| StartError::System { what: "start a runtime", source })?;
     let poller = peer::Poller::new().map(Arc::new);
     let poller = poller.map_err(|source| StartError::System { what: "create an epoll", source })?;
-    let transport = Transport::with_limits(
+    let transport = Transport::new(
         Identity {
             cluster_id,
             member_id,
@@ -444,27 +436,22 @@ fn spawn_tasks(
     wal_scrubber: Option<wal::Scrubber>,
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
-    tasks.spawn(lease_expiry::run(lease_expiry::Handles::of(server)));
-    tasks.spawn(compactor::run(compactor::Compactor::of(server)));
-    tasks.spawn(corruption::watch(corruption::CorruptionChecker::of(server)));
-    tasks.spawn(corruption::watch_compactions(corruption::CorruptionChecker::of(server)));
-    tasks.spawn(cluster_version::watch(server.raft.clone()));
-    tasks.spawn(cluster_version::watch_downgrade(server.raft.clone()));
-    tasks.spawn(old_patch_versions::watch(server.others()));
-    tasks.spawn(stall::watch(stall::StallWatch::of(server), activities));
-    tasks.spawn(space::run(space::Handles::of(server)));
-    tasks.spawn(auto_defrag::run(auto_defrag::Handles::of(server)));
-    tasks.spawn(supervisor::run(supervisor::Handles::of(server)));
-    tasks.spawn(scrub::run(scrub::Scrubber::of(server), wal_scrubber));
-    tasks.spawn(repair::run(repair::Repairer::of(server)));
-    tasks.spawn(history::run(
-        Arc::clone(&server.history),
-        server.raft.clone(),
-        Arc::clone(&server.traffic),
-        server.storage.clone(),
-    ));
+    tasks.spawn(lease_expiry::run(Arc::clone(server)));
+    tasks.spawn(compactor::run(Arc::clone(server)));
+    tasks.spawn(corruption::watch(Arc::clone(server)));
+    tasks.spawn(corruption::watch_compactions(Arc::clone(server)));
+    tasks.spawn(cluster_version::watch(Arc::clone(server)));
+    tasks.spawn(cluster_version::watch_downgrade(Arc::clone(server)));
+    tasks.spawn(old_patch_versions::watch(Arc::clone(server)));
+    tasks.spawn(stall::watch(Arc::clone(server), activities));
+    tasks.spawn(space::run(Arc::clone(server)));
+    tasks.spawn(auto_defrag::run(Arc::clone(server)));
+    tasks.spawn(supervisor::run(Arc::clone(server)));
+    tasks.spawn(scrub::run(Arc::clone(server), wal_scrubber));
+    tasks.spawn(repair::run(Arc::clone(server)));
+    tasks.spawn(history::run(Arc::clone(server)));
     tasks.spawn(descriptors::watch());
-    tasks.spawn(v2_expiry::run(server.raft.clone(), server.storage.clone()));
+    tasks.spawn(v2_expiry::run(Arc::clone(server)));
     tasks
 }
 

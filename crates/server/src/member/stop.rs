@@ -57,7 +57,7 @@ impl Member {
     /// # Errors
     /// A stage failed meanwhile, for example during the last commit. Everything else has ended nevertheless.
     pub async fn shutdown(mut self) -> Result<(), Failure> {
-        self.server.jobs.send_modify(|jobs| jobs.is_stopping = true);
+        self.server.health.stopping.set(true);
         if *self.server.peers.removal().borrow() {
             auto_join::record_removal(&self.server.config).await;
             // If this member leads, it must still tell the others about the removal.
@@ -67,29 +67,24 @@ impl Member {
                 "this member was removed from the cluster: it stops, and its data directory cannot be used again"
             );
         }
-        let (name, data_dir) =
-            (self.server.config.name.clone(), self.server.config.data_dir.clone());
-        let advertise_peer_urls = log_format::urls(&self.server.config.initial_advertise_peer_urls);
-        let advertise_client_urls = log_format::urls(&self.server.config.advertise_client_urls);
-        tracing::info!(
-            name,
-            data_dir = %data_dir.display(),
-            ?advertise_peer_urls,
-            ?advertise_client_urls,
-            "closing etcd server"
-        );
+        self.log_close("closing");
         // Drain first: a leader drops proposals while it transfers leadership.
         self.drain().await;
         self.yield_leadership().await;
         let result = self.close(Work::Node(::stages::node::Input::Stop)).await;
-        tracing::info!(
-            name,
-            data_dir = %data_dir.display(),
-            ?advertise_peer_urls,
-            ?advertise_client_urls,
-            "closed etcd server"
-        );
+        self.log_close("closed");
         result
+    }
+
+    fn log_close(&self, state: &str) {
+        let config = &self.server.config;
+        tracing::info!(
+            name = config.name,
+            data_dir = %config.data_dir.display(),
+            advertise_peer_urls = ?log_format::urls(&config.initial_advertise_peer_urls),
+            advertise_client_urls = ?log_format::urls(&config.advertise_client_urls),
+            "{state} etcd server"
+        );
     }
 
     /// Stops at once, and waits until the stages have ended. Calls in progress fail, and the next start replays the WAL.

@@ -118,7 +118,7 @@ pub(crate) async fn start_on_disk(config: Config, disk: &Arc<FaultyDisk>) -> (Me
 
 async fn serve(member: Member, watching: &Arc<Watching>) -> (Member, CallRouter) {
     publish::publish(&member.server).await;
-    crate::tasks::cluster_version::settled(&member.server.raft).await;
+    crate::tasks::cluster_version::settled(&member.server).await;
     let call_router = ClientRoutes::new(&member.server, watching).all();
     (member, call_router)
 }

@@ -1,7 +1,7 @@
 //! Serves the peer listeners of a member that has not opened its data directory yet.
 
 use axum::Router;
-use axum::http::HeaderMap;
+use peer::Timeouts;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -21,7 +21,9 @@ impl Waiting {
         for listener in listeners {
             let (socket, tls) = listener.into_parts(tls.peers.as_ref());
             let stopping = waiting.stopping.subscribe();
-            waiting.listeners.spawn(peer::serve(socket, tls, routes.clone(), None, stopping));
+            let serving =
+                peer::serve(Timeouts::DEFAULT, socket, tls, routes.clone(), None, stopping);
+            waiting.listeners.spawn(serving);
         }
         waiting
     }
@@ -30,9 +32,4 @@ impl Waiting {
     pub(super) async fn stop(mut self) {
         self.listeners.shutdown().await;
     }
-}
-
-/// Returns the ID in a header of another member.
-pub(super) fn id_header(headers: &HeaderMap, name: &str) -> Option<u64> {
-    u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
 }

@@ -9,7 +9,7 @@ use machine::Version;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::membershippb::DowngradeInfoSetRequest;
 
-use crate::state::{RaftNode, Refusal};
+use crate::state::{Refusal, Server};
 
 /// Why a downgrade was not validated, enabled or cancelled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -30,52 +30,52 @@ pub(crate) enum DowngradeError {
 }
 
 /// Checks that a downgrade to `target` may begin. Returns the cluster version.
-pub(crate) async fn validate(raft: &RaftNode, target: &str) -> Result<Version, DowngradeError> {
+pub(crate) async fn validate(server: &Server, target: &str) -> Result<Version, DowngradeError> {
     let target = parse_target(target).ok_or(DowngradeError::MalformedTarget)?;
-    if raft.local.version.downgrade_checks_version_first() {
-        cluster_version(raft)?;
+    if server.local.version.downgrade_checks_version_first() {
+        cluster_version(server)?;
     }
-    raft.linearizable().await?;
-    let cluster = cluster_version(raft)?;
+    server.raft.linearizable().await?;
+    let cluster = cluster_version(server)?;
     if target != cluster.one_below() {
         return Err(DowngradeError::InvalidTarget);
     }
-    if is_enabled(raft) {
+    if is_enabled(server) {
         return Err(DowngradeError::InProgress);
     }
     Ok(cluster)
 }
 
 /// Begins a downgrade to `target`.
-pub(crate) async fn enable(raft: &RaftNode, target: &str) -> Result<(), DowngradeError> {
-    let target = validate(raft, target).await?.one_below();
-    set(raft, Some(target)).await
+pub(crate) async fn enable(server: &Server, target: &str) -> Result<(), DowngradeError> {
+    let target = validate(server, target).await?.one_below();
+    set(server, Some(target)).await
 }
 
 /// Ends a downgrade, whether it is complete or not.
-pub(crate) async fn cancel(raft: &RaftNode) -> Result<(), DowngradeError> {
-    raft.linearizable().await?;
-    if !is_enabled(raft) {
+pub(crate) async fn cancel(server: &Server) -> Result<(), DowngradeError> {
+    server.raft.linearizable().await?;
+    if !is_enabled(server) {
         return Err(DowngradeError::NotInProgress);
     }
-    set(raft, None).await
+    set(server, None).await
 }
 
 /// Returns the cluster version as this member has applied it.
-pub(crate) fn cluster_version(raft: &RaftNode) -> Result<Version, DowngradeError> {
-    raft.pipeline.cluster.get().membership.version().ok_or(DowngradeError::NoClusterVersion)
+pub(crate) fn cluster_version(server: &Server) -> Result<Version, DowngradeError> {
+    server.cluster.get().membership.version().ok_or(DowngradeError::NoClusterVersion)
 }
 
-fn is_enabled(raft: &RaftNode) -> bool {
-    raft.pipeline.cluster.get().membership.downgrade().enabled
+fn is_enabled(server: &Server) -> bool {
+    server.cluster.get().membership.downgrade().enabled
 }
 
-async fn set(raft: &RaftNode, target: Option<Version>) -> Result<(), DowngradeError> {
+async fn set(server: &Server, target: Option<Version>) -> Result<(), DowngradeError> {
     let request = DowngradeInfoSetRequest {
         enabled: target.is_some(),
         ver: target.map(|target| target.to_string()).unwrap_or_default(),
     };
-    raft.propose(Op::DowngradeInfoSet(request).into()).await?;
+    server.raft.propose(Op::DowngradeInfoSet(request).into()).await?;
     Ok(())
 }
 

@@ -14,11 +14,10 @@ use diagnosis::{Backups, Build, Facts, MemberInfo, SLOW_COMMIT_SECONDS, SLOW_FSY
 use proto::etcdserverpb::AlarmType;
 
 use crate::access::Tokens;
-use crate::config::AutoCompaction;
+use crate::config::{AutoCompaction, Config};
 use crate::observe::history::Sample;
-use crate::observe::traffic::Traffic;
+use crate::state::Server;
 use crate::state::certificates::TlsStatus;
-use crate::state::{RaftNode, Server, Storage};
 
 /// The path of the facts on the peer port.
 pub(crate) const PATH: &str = "/retcd/facts";
@@ -41,31 +40,22 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     let (links, files) = tokio::join!(peers::links(server), files::read(server));
     let config = server.runtime.get();
     let (raft, store, known) = (&server.raft.status, &server.storage.store, server.cluster.get());
-    let (now, unix_now) = (
-        sample(&server.raft, &server.traffic, &server.storage),
-        UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64(),
-    );
+    let now = sample(server);
+    let unix_now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     let alarms = known.alarms.list(AlarmType::None.into());
     let alarms = alarms.iter().map(|alarm| {
         (format!("{:x}", alarm.member_id), machine::alarm_name(alarm.alarm).to_string())
     });
-    let damaged = server
-        .metrics
-        .scrubbing
-        .checks()
-        .into_iter()
-        .filter(|(_, check)| check.is_damaged.get() > 0);
-    let quarantined = server.quarantine.is_active().then_some("quarantine");
+    let damaged = server.health.damage().into_iter().filter(|(_, is_damaged)| *is_damaged);
+    let quarantined = server.health.quarantined.is_set().then_some("quarantine");
     let uptime = server.leases.now().as_secs_f64();
-    let backup = server.metrics.backup.status();
     let tls = server.certificates.last().clone();
     let mut settings = shared::settings(&config, Agreement::Expected);
     // The files may not have been read yet if their disk hangs.
     if files.restart_problems.is_some() {
         settings.extend(trust(&tls, &server.access.tokens()));
     }
-    // A copy: a borrow would last to the end of the expression below, and a second one deadlocks with a waiting writer.
-    let jobs = server.jobs.borrow().clone();
+    let status = server.status();
     Facts {
         id: format!("{:x}", server.local.member_id),
         cluster_id: format!("{:x}", server.local.cluster_id),
@@ -100,10 +90,10 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         db_in_use_bytes: Some(server.storage.backend.live_bytes()),
         alarms: Some(alarms.collect()),
         damage: damaged.map(|(name, _)| name).chain(quarantined).map(str::to_owned).collect(),
-        wants_repair: jobs.wants_repair,
+        wants_repair: status.wants_repair,
         was_repaired: server.metrics.scrubbing.repairs.get() > 0,
         is_unconfirmed: server.storage.backend.is_unconfirmed(),
-        stalled: raft.stalled().map(|stage| stage.name().to_owned()),
+        stalled: server.health.stalled().map(|stage| stage.name().to_owned()),
         wal_fsync: server.history.latency(&now, |sample| &sample.fsyncs, SLOW_FSYNC_SECONDS),
         backend_commit: server.history.latency(&now, |sample| &sample.commits, SLOW_COMMIT_SECONDS),
         elections: server.history.elections(&now),
@@ -111,8 +101,8 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         certificates: files.certificates,
         data_dir: files.data_dir,
         volumes: files.volumes,
-        is_short_of_space: raft.space().borrow().is_short,
-        refuses_clients: *server.refuses_clients.borrow(),
+        is_short_of_space: status.is_short_of_space,
+        refuses_clients: server.health.refuses_clients.is_set(),
         descriptors: files.descriptors,
         restart_problems: files.restart_problems,
         has_refused_reload: server.runtime.error().is_some(),
@@ -127,44 +117,43 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         has_hmac_key: server.access.tokens().signing().is_some_and(|(_, is_hmac)| is_hmac),
         plaintext_flags: ::config::listeners::plaintext_flags(&server.config),
         shared_ca: tls.shared_ca,
-        backups: config.backup.as_ref().map(|settings| Backups {
-            interval_seconds: settings.interval.as_secs_f64(),
-            age_seconds: backup
-                .last_backup
-                .map(|(time, _)| (unix_now - time.0 as f64 / 1e3).max(0.0)),
-            bytes: backup.last_backup.map_or(0, |(_, bytes)| bytes),
-            failures: backup.backup_failures,
-            problems: server
-                .metrics
-                .backup
-                .problems()
-                .into_iter()
-                .map(|(kind, evidence)| (kind.name().to_owned(), evidence))
-                .collect(),
-            history_ids: jobs.history_ids.into(),
-            store_arguments: settings.tool_arguments(&config.backup_options),
-            log_interval_seconds: settings.log_interval.map(|interval| interval.as_secs_f64()),
-            log_lag_seconds: settings
-                .log_interval
-                .map(|_| server.metrics.backup.lag().as_secs_f64()),
-        }),
+        backups: backups(server, &config, unix_now),
         settings,
         minor_settings: shared::settings(&config, Agreement::Optional),
     }
 }
 
+/// Returns the facts about backups, if they are on.
+fn backups(server: &Server, config: &Config, unix_now: f64) -> Option<Backups> {
+    let (settings, metrics) = (config.backup.as_ref()?, &server.metrics.backup);
+    let (status, problems) = (metrics.status(), metrics.problems().into_iter());
+    let history_ids = server.jobs.borrow().history_ids.clone();
+    Some(Backups {
+        interval_seconds: settings.interval.as_secs_f64(),
+        age_seconds: status.last_backup.map(|(time, _)| (unix_now - time.0 as f64 / 1e3).max(0.0)),
+        bytes: status.last_backup.map_or(0, |(_, bytes)| bytes),
+        failures: status.backup_failures,
+        problems: problems.map(|(kind, evidence)| (kind.name().to_owned(), evidence)).collect(),
+        history_ids: history_ids.into(),
+        store_arguments: settings.tool_arguments(&config.backup_options),
+        log_interval_seconds: settings.log_interval.map(|interval| interval.as_secs_f64()),
+        log_lag_seconds: settings.log_interval.map(|_| metrics.lag().as_secs_f64()),
+    })
+}
+
 /// Returns the current values of the metrics that have a history.
-pub(crate) fn sample(raft: &RaftNode, traffic: &Traffic, storage: &Storage) -> Sample {
+pub(crate) fn sample(server: &Server) -> Sample {
+    let Server { raft, metrics, traffic, storage, .. } = server;
     Sample {
         at: Instant::now(),
         commit_index: raft.status.commit().0,
-        leader_changes: raft.metrics.consensus.leader_changes.get(),
+        leader_changes: metrics.consensus.leader_changes.get(),
         reads: traffic.reads.get(),
         writes: traffic.writes.get(),
         size: storage.backend.size(),
         requests: traffic.durations.buckets(),
-        fsyncs: raft.metrics.log.fsync.buckets(),
-        commits: raft.metrics.committing.commit.buckets(),
+        fsyncs: metrics.log.fsync.buckets(),
+        commits: metrics.committing.commit.buckets(),
     }
 }
 

@@ -218,14 +218,8 @@ fn refused(answer: &Answer, has_only_certificate: bool) -> MembershipError {
 }
 
 fn leader_urls(server: &Server) -> Vec<String> {
-    let leader = server.raft.status.leader().0;
-    server
-        .cluster
-        .get()
-        .membership
-        .member(leader)
-        .map(|member| member.peer_urls.clone())
-        .unwrap_or_default()
+    let (leader, known) = (server.raft.status.leader().0, server.cluster.get());
+    known.membership.member(leader).map(|member| member.peer_urls.clone()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use crate::access::Credentials;
 use crate::observe::audit::{Audit, Fields, Record, Verdict};
 use crate::observe::traces;
 use crate::state::leases::Leases;
-use crate::state::{Proposal, RaftNode, Refusal, Server};
+use crate::state::{Proposal, Refusal, Server};
 
 /// Why an operation on a lease failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -105,11 +105,11 @@ pub(crate) async fn revoke(
 /// Revokes a lease that has expired on the clock of the leader of `term`. Raft drops the proposal if that leadership has ended: the
 /// lease may have been renewed since.
 pub(crate) async fn revoke_expired(
-    raft: &RaftNode,
-    (leases, audit): (&Leases, &Audit),
+    server: &Server,
     term: raft::Term,
     id: LeaseId,
 ) -> Result<(), Refusal> {
+    let Server { raft, leases, audit, .. } = server;
     let op = Op::LeaseRevoke(LeaseRevokeRequest { id: id.0 });
     let attached = keys_for_audit(leases, audit, id);
     let answer = raft.propose(Proposal::of_leader(term, op)).await;

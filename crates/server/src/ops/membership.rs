@@ -119,23 +119,22 @@ pub(crate) async fn add(
     }
     let context = ConfChangeContext { member, is_promote: false };
     let prepare = || {
-        check_reconfig(&server.raft, |view| view.check_add(is_learner))?;
+        check_reconfig(server, |view| view.check_add(is_learner))?;
         Ok(context.encode())
     };
-    let members = propose(&server.raft, kind, id, prepare).await?;
+    let members = propose(server, kind, id, prepare).await?;
     Ok((members.iter().find(|member| member.id == id).cloned(), members))
 }
 
 /// Removes a member.
 pub(crate) async fn remove(server: &Arc<Server>, id: u64) -> Result<Vec<Member>, MembershipError> {
-    let prepare =
-        || check_reconfig(&server.raft, |view| view.check_remove(id)).map(|()| Vec::new());
+    let prepare = || check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new());
     // Only the intact member serves while the others are quarantined, so it gets the request for its own removal.
     if id == server.local.member_id && !server.storage.has_wrong_checksum() {
         prepare()?;
         check_source(server).await?;
     }
-    propose(&server.raft, ConfChangeKind::RemoveNode, id, prepare).await
+    propose(server, ConfChangeKind::RemoveNode, id, prepare).await
 }
 
 /// Fails if all other voters report wrong data. This member is leaving or damaged, so no voter could send a database afterwards.
@@ -143,8 +142,8 @@ async fn check_source(server: &Arc<Server>) -> Result<(), MembershipError> {
     if !server.config.strict_reconfig_check {
         return Ok(());
     }
-    let statuses = peer_status::fetch(&server.others()).await;
-    let mut voters = statuses.iter().filter(|(id, _)| !is_learner(&server.raft, *id));
+    let statuses = peer_status::fetch(server).await;
+    let mut voters = statuses.iter().filter(|(id, _)| !is_learner(server, *id));
     if voters.all(|(_, status)| status.known().is_some_and(MemberStatus::has_wrong_data)) {
         tracing::warn!(
             "rejecting a membership change, because no voter with an intact database would remain"
@@ -166,10 +165,10 @@ pub(crate) async fn update(
         let is_known = server.cluster.get().membership.member(id).is_some();
         if is_known { error } else { MembershipError::NotFound }
     })?;
-    propose(&server.raft, ConfChangeKind::UpdateNode, id, || {
+    propose(server, ConfChangeKind::UpdateNode, id, || {
         // Keep the member a learner if it is one. etcd's own proposal leaves this out, and 3.5 members then promote the
         // learner.
-        let (peer_urls, is_learner) = (peer_urls.clone(), is_learner(&server.raft, id));
+        let (peer_urls, is_learner) = (peer_urls.clone(), is_learner(server, id));
         let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
         Ok(ConfChangeContext { member, is_promote: false }.encode())
     })
@@ -184,7 +183,7 @@ pub(crate) async fn promote(
     token: Option<&str>,
 ) -> Result<Vec<Member>, MembershipError> {
     if server.raft.status.is_leader() {
-        let promoted = promote_as_leader(&server.raft, id).await;
+        let promoted = promote_as_leader(server, id).await;
         // Leadership may change while this member waits for the learner. The request then goes to the new leader.
         if promoted != Err(MembershipError::NotLeader) {
             return promoted;
@@ -195,46 +194,49 @@ pub(crate) async fn promote(
 
 /// Promotes a learner, and never forwards. Only the leader knows how far the learner has caught up.
 pub(crate) async fn promote_as_leader(
-    raft: &RaftNode,
+    server: &Server,
     id: u64,
 ) -> Result<Vec<Member>, MembershipError> {
     let count_refusal =
-        |error: &MembershipError| raft.metrics.promotions.refused(&error.to_string());
-    wait_for_learner(raft, id).await.inspect_err(count_refusal)?;
-    let promoted = propose(raft, ConfChangeKind::AddNode, id, || {
-        check_reconfig(raft, |view| view.check_promote()).inspect_err(count_refusal)?;
+        |error: &MembershipError| server.metrics.promotions.refused(&error.to_string());
+    wait_for_learner(server, id).await.inspect_err(count_refusal)?;
+    let promoted = propose(server, ConfChangeKind::AddNode, id, || {
+        check_reconfig(server, |view| view.check_promote()).inspect_err(count_refusal)?;
         let member = machine::Member { id, ..machine::Member::default() };
         Ok(ConfChangeContext { member, is_promote: true }.encode())
     });
-    promoted.await.inspect(|_| raft.metrics.promotions.succeeded.count())
+    promoted.await.inspect(|_| server.metrics.promotions.succeeded.count())
 }
 
 /// Brings a change of the member `id` through the log. Before each attempt, `prepare` checks the change against the present members,
 /// and returns its encoded context.
 async fn propose(
-    raft: &RaftNode,
+    server: &Server,
     kind: ConfChangeKind,
     id: u64,
     prepare: impl Fn() -> Result<Vec<u8>, MembershipError>,
 ) -> Result<Vec<Member>, MembershipError> {
     let begun = Instant::now();
-    let timed_out =
-        |_| -> MembershipError { Refusal::from(raft.leader_view().explain_timeout(begun)).into() };
+    let timed_out = |_| -> MembershipError {
+        Refusal::from(server.raft.leader_view().explain_timeout(begun)).into()
+    };
     let attempts = async {
         // Without the turn, the check would miss the change in progress. The shorter timeout leaves a proposal time to finish.
-        let turn = Arc::clone(&raft.conf_change_turn).lock_owned();
-        let mut turn = timeout(raft.config.request_timeout(), turn).await.map_err(timed_out)?;
+        let turn = Arc::clone(&server.raft.conf_change_turn).lock_owned();
+        let mut turn = timeout(server.config.request_timeout(), turn).await.map_err(timed_out)?;
         loop {
             let (reply, attempted) = oneshot::channel();
-            tokio::spawn(attempt(raft.clone(), turn, (kind, id, prepare()?), reply));
+            tokio::spawn(attempt(server.raft.clone(), turn, (kind, id, prepare()?), reply));
             match attempted.await.map_err(|_| Refusal::Stopped)? {
                 Attempted::Dropped(kept) => turn = kept,
                 Attempted::Ended(outcome) => return Ok(outcome?),
             }
-            sleep(raft.config.heartbeat).await;
+            sleep(server.config.heartbeat).await;
         }
     };
-    timeout(REQUEST_TIMEOUTS * raft.config.request_timeout(), attempts).await.map_err(timed_out)?
+    timeout(REQUEST_TIMEOUTS * server.config.request_timeout(), attempts)
+        .await
+        .map_err(timed_out)?
 }
 
 /// The result of an [`attempt`].
@@ -284,39 +286,39 @@ async fn attempt(
 
 /// Waits a few heartbeats for a learner to catch up. Otherwise a promotion that is requested as soon as the learner serves
 /// would be refused, only because the learner's latest acknowledgement has not arrived yet.
-async fn wait_for_learner(raft: &RaftNode, id: u64) -> Result<(), MembershipError> {
+async fn wait_for_learner(server: &Server, id: u64) -> Result<(), MembershipError> {
     // A follower may have reported the new learner to the client before the leader has applied its entry.
-    wait_for_apply(raft).await?;
+    wait_for_apply(&server.raft).await?;
     let mut retries = 0;
     loop {
-        match check_caught_up(&raft.followers().await?, id, raft.local.member_id) {
+        match check_caught_up(&server.raft.followers().await?, id, server.local.member_id) {
             Err(MembershipError::LearnerNotReady) if retries < CATCH_UP_RETRIES => {}
             // Raft learns of a new member just after the state machine.
-            Err(MembershipError::NotFound) if retries == 0 && is_learner(raft, id) => {}
+            Err(MembershipError::NotFound) if retries == 0 && is_learner(server, id) => {}
             decided => return decided,
         }
         retries += 1;
-        sleep(raft.config.heartbeat).await;
+        sleep(server.config.heartbeat).await;
     }
 }
 
-fn is_learner(raft: &RaftNode, id: u64) -> bool {
-    raft.pipeline.cluster.get().membership.member(id).is_some_and(|member| member.is_learner)
+fn is_learner(server: &Server, id: u64) -> bool {
+    server.cluster.get().membership.member(id).is_some_and(|member| member.is_learner)
 }
 
 /// Runs `check` on the cluster as this member sees it now, unless `--strict-reconfig-check` is off.
 fn check_reconfig(
-    raft: &RaftNode,
+    server: &Server,
     check: impl FnOnce(&ReconfigView<'_>) -> Result<(), MembershipError>,
 ) -> Result<(), MembershipError> {
-    if !raft.config.strict_reconfig_check {
+    if !server.config.strict_reconfig_check {
         return Ok(());
     }
-    let known = raft.pipeline.cluster.get();
+    let known = server.cluster.get();
     let mut connected = BTreeSet::new();
     let mut healthy = BTreeSet::new();
     for member in known.membership.members() {
-        let since = raft.pipeline.peers.transport().and_then(|all| all.active_since(member.id));
+        let since = server.peers.active_since(member.id);
         let Some(since) = since else { continue };
         connected.insert(member.id);
         if since.elapsed() >= HEALTHY_AFTER {
@@ -325,7 +327,7 @@ fn check_reconfig(
     }
     check(&ReconfigView {
         membership: &known.membership,
-        own: raft.local.member_id,
+        own: server.local.member_id,
         connected: &connected,
         healthy: &healthy,
     })

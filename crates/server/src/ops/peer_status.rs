@@ -1,38 +1,30 @@
-//! Fetches the status of the other members from their peer ports.
+//! Fetches the status and the version of the other members from their peer ports.
 
 use std::time::Duration;
 
 use automation::{MemberStatus, PeerStatus, STATUS_PATH};
+use futures_util::future::join_all;
 use http::StatusCode;
-use machine::Member;
-use peer::{PeerClient, Question};
-use tokio::task::JoinSet;
+use machine::{Member, Version};
+use peer::{PeerClient, answers};
 
-use crate::state::Others;
-
-const CLUSTER_ID: &str = "x-etcd-cluster-id";
+use crate::state::Server;
 
 /// Timeout for the response of one member.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Asks all other members at once, and returns their responses in the order of their IDs.
-pub(crate) async fn fetch(others: &Others) -> Vec<(u64, PeerStatus)> {
-    let mut requests = JoinSet::new();
-    for member in others.cluster.get().membership.members() {
-        if member.id != others.local.member_id {
-            let (others, member) = (others.clone(), member.clone());
-            requests.spawn(async move { (member.id, fetch_one(&others, &member).await) });
-        }
-    }
-    let mut responses = requests.join_all().await;
+pub(crate) async fn fetch(server: &Server) -> Vec<(u64, PeerStatus)> {
+    let ask = |member: Member| async move { (member.id, fetch_one(server, &member).await) };
+    let mut responses = join_all(server.other_members().into_iter().map(ask)).await;
     responses.sort_unstable_by_key(|(id, _)| *id);
     responses
 }
 
 /// Asks one member, at each of its URLs until it responds.
-pub(crate) async fn fetch_one(others: &Others, member: &Member) -> PeerStatus {
+pub(crate) async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
     for url in &member.peer_urls {
-        match ask(others.peers.client(), url, others.local.cluster_id).await {
+        match ask(server.peers.client(), url, server.local.cluster_id).await {
             PeerStatus::Known(status) if status.member_id.is_some_and(|id| id != member.id) => {
                 tracing::debug!(url, "another member responded to a status request");
             }
@@ -45,15 +37,11 @@ pub(crate) async fn fetch_one(others: &Others, member: &Member) -> PeerStatus {
 
 /// Asks the member of this cluster that has this URL.
 pub(crate) async fn ask(client: &PeerClient, url: &str, cluster_id: u64) -> PeerStatus {
-    match client.call(url, Question::get(STATUS_PATH), TIMEOUT).await {
+    match client.get(url, STATUS_PATH, TIMEOUT).await {
         Ok(response) if response.status == StatusCode::NOT_FOUND => return PeerStatus::Unsupported,
         Ok(response) => {
-            let is_ours = response
-                .headers
-                .get(CLUSTER_ID)
-                .is_some_and(|id| *id == *format!("{cluster_id:x}"));
             if response.status == StatusCode::OK
-                && is_ours
+                && response.cluster_id() == Some(cluster_id)
                 && let Ok(status) = serde_json::from_slice::<MemberStatus>(&response.body)
             {
                 return PeerStatus::Known(status);
@@ -63,4 +51,24 @@ pub(crate) async fn ask(client: &PeerClient, url: &str, cluster_id: u64) -> Peer
         Err(error) => tracing::debug!(url, %error, "failed to get a member's status"),
     }
     PeerStatus::Unreachable
+}
+
+/// Asks the other members for their versions; `None` for a member that does not respond.
+pub(crate) async fn versions(server: &Server) -> Vec<(u64, Option<Version>)> {
+    let mut versions = Vec::new();
+    for member in server.other_members() {
+        versions.push((member.id, version_of(server, &member).await));
+    }
+    versions
+}
+
+async fn version_of(server: &Server, member: &Member) -> Option<Version> {
+    for url in &member.peer_urls {
+        match server.peers.client().get(url, "/version", TIMEOUT).await {
+            Ok(response) if response.status != StatusCode::OK => {}
+            Ok(response) => return answers::server_version(&response.body),
+            Err(error) => tracing::debug!(url, %error, "failed to get a member's version"),
+        }
+    }
+    None
 }

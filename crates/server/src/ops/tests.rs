@@ -18,7 +18,7 @@ async fn maintenance_needs_no_client() {
     let server = unconnected::server(&member);
 
     let before = maintenance::hash_kv(&server.storage, 0).await.unwrap().hashed;
-    let health = server.storage.defragmentations.subscribe();
+    let health = server.health.not_serving.subscribe();
     maintenance::defragment(server, None).await.unwrap();
     assert!(health.has_changed().unwrap());
     assert_eq!(*health.borrow(), 0);

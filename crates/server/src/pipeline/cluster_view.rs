@@ -25,6 +25,16 @@ pub(crate) struct ClusterInfo {
     pub(crate) alarms: Alarms,
 }
 
+impl ClusterInfo {
+    pub(crate) fn is_voter(&self, id: u64) -> bool {
+        self.membership.member(id).is_some_and(|member| !member.is_learner)
+    }
+
+    pub(crate) fn has_alarm(&self, member_id: u64, kind: AlarmType) -> bool {
+        self.alarms.list(kind.into()).iter().any(|alarm| alarm.member_id == member_id)
+    }
+}
+
 impl ClusterView {
     pub(crate) fn of(machine: &Machine) -> Self {
         let cluster = Self::default();

@@ -5,11 +5,12 @@
 
 pub(crate) mod address_wait;
 pub(crate) mod cluster_view;
+pub(crate) mod health;
+pub(crate) mod leaving;
 pub(crate) mod mailbox;
 pub(crate) mod pacer;
 pub(crate) mod peers;
 pub(crate) mod proposals;
-pub(crate) mod quarantine;
 pub(crate) mod raft_status;
 pub(crate) mod reads;
 pub(crate) mod waking;
@@ -41,7 +42,7 @@ pub(crate) struct Pipeline {
     pub(crate) cluster: Arc<ClusterView>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) pacer: Arc<Pacer>,
-    pub(crate) quarantine: Arc<quarantine::Quarantine>,
+    pub(crate) health: Arc<health::Health>,
 }
 
 /// A caller who waits for a commit or a defragmentation. Only a defragmentation can report an error.

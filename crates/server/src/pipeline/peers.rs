@@ -68,6 +68,11 @@ impl Peers {
         self.transport.get()
     }
 
+    /// Returns since when a member has been connected; `None` if it is not.
+    pub(crate) fn active_since(&self, id: u64) -> Option<Instant> {
+        self.transport()?.active_since(id)
+    }
+
     /// Sends messages. Those that cannot be sent are lost, which raft tolerates.
     pub(crate) fn send(&self, messages: Vec<Message>) {
         if let Some(transport) = self.transport() {

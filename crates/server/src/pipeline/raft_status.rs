@@ -1,4 +1,4 @@
-//! Raft's status on this member: term, leader, commit index, applied index, whether a stage is stalled, and the state of disk space.
+//! Raft's status on this member: term, leader, commit index and applied index.
 //!
 //! The node loop and the apply stage write it, and request handlers read it at any time. Each value is a separate atomic, so two
 //! values that a reader loads may come from different moments. For response headers and health checks that is good enough.
@@ -8,8 +8,7 @@ use std::time::{Duration, Instant};
 
 use raft::{LogIndex, NodeId, Role, Term};
 use replica::Status;
-use stages::stall::Stage;
-use stages::{Authority, SpaceStatus};
+use stages::Authority;
 use tokio::sync::watch;
 
 /// Latest status of raft. Tasks can also wait for a change of leader, or until an entry is applied.
@@ -34,10 +33,6 @@ pub(crate) struct RaftStatus {
     leadership: watch::Sender<u64>,
     /// The applied index. Wakes the tasks that wait for it. Only updated while there are such tasks.
     progress: watch::Sender<u64>,
-    /// The stage that is stalled, as [`crate::tasks::stall`] found.
-    stalled: watch::Sender<Option<Stage>>,
-    /// The state of disk space, as the apply stage found it.
-    space: watch::Sender<SpaceStatus>,
     /// The leader's authority over leases.
     authority: watch::Sender<Authority>,
 }
@@ -60,8 +55,6 @@ impl RaftStatus {
             deposed_ns: AtomicU64::new(0),
             leadership: watch::channel(0).0,
             progress: watch::channel(applied).0,
-            stalled: watch::channel(None).0,
-            space: watch::Sender::default(),
             authority: watch::Sender::default(),
         }
     }
@@ -191,35 +184,6 @@ impl RaftStatus {
     /// Returns a receiver that is notified when the leader changes.
     pub(crate) fn leadership(&self) -> watch::Receiver<u64> {
         self.leadership.subscribe()
-    }
-
-    pub(crate) fn set_stalled(&self, stalled: Option<Stage>) {
-        self.stalled.send_replace(stalled);
-    }
-
-    /// Sets the state of disk space, and returns the previous one.
-    pub(crate) fn set_space(&self, status: SpaceStatus) -> SpaceStatus {
-        self.space.send_replace(status)
-    }
-
-    /// Returns a receiver of the state of disk space.
-    pub(crate) fn space(&self) -> watch::Receiver<SpaceStatus> {
-        self.space.subscribe()
-    }
-
-    /// Returns whether the next commit of the database waits for disk space.
-    pub(crate) fn commit_waits_for_space(&self) -> bool {
-        self.space.borrow().commit_waits
-    }
-
-    /// Returns the stage that is stalled, if there is one.
-    pub(crate) fn stalled(&self) -> Option<Stage> {
-        *self.stalled.borrow()
-    }
-
-    /// Returns a receiver for the changes of [`RaftStatus::stalled`].
-    pub(crate) fn stalls(&self) -> watch::Receiver<Option<Stage>> {
-        self.stalled.subscribe()
     }
 
     /// Waits until the index is applied.

@@ -1,20 +1,19 @@
 //! The state of a running member, which all services, operations and background tasks share.
 //!
 //! [`Server`] is etcd's `EtcdServer`. Each of its parts has one job: [`RaftNode`] for proposals and linearizable reads,
-//! [`Access`] for authentication, [`Storage`] for reading the data, [`Leases`] for the lessor.
+//! [`Access`] for authentication, [`Storage`] for reading the data, [`Leases`] for the lessor, [`Health`] for its faults.
 
 pub(crate) mod backup_requests;
 pub(crate) mod certificates;
 pub(crate) mod forwarded_promotions;
 pub(crate) mod inspection;
 pub(crate) mod leases;
-pub(crate) mod leaving;
 pub(crate) mod proposal_timeout;
 mod raft_node;
 pub(crate) mod rate_limits;
 mod refusal;
 pub(crate) mod runtime_config;
-mod status_reporter;
+mod status;
 pub(crate) mod storage_version;
 pub(crate) mod v2;
 pub(crate) mod websocket_tasks;
@@ -22,13 +21,12 @@ pub(crate) mod websocket_tasks;
 use std::sync::Arc;
 
 use automation::MemberStatus;
-use machine::Version;
+use machine::{Member, Version};
 use proto::etcdserverpb::ResponseHeader;
 use tokio::sync::watch;
 
 pub(crate) use raft_node::{Proposal, RaftNode};
 pub(crate) use refusal::Refusal;
-pub(crate) use status_reporter::StatusReporter;
 
 use crate::access::Access;
 use crate::config::{Config, GRPC_OVERHEAD_BYTES};
@@ -39,8 +37,8 @@ use crate::observe::traces::Traces;
 use crate::observe::traffic::Traffic;
 use crate::pipeline::Pipeline;
 use crate::pipeline::cluster_view::ClusterView;
+use crate::pipeline::health::Health;
 use crate::pipeline::peers::Peers;
-use crate::pipeline::quarantine::Quarantine;
 use leases::Leases;
 use v2::V2State;
 use websocket_tasks::WebSocketTasks;
@@ -65,22 +63,12 @@ pub(crate) struct Storage {
     pub(crate) v2: Option<Arc<V2State>>,
     /// Revision of the last compaction that has removed all its rows.
     pub(crate) compacted: watch::Sender<i64>,
-    /// Number of defragmentations in progress during which the health service reports `NOT_SERVING`.
-    pub(crate) defragmentations: watch::Sender<usize>,
 }
 
 impl Storage {
     pub(crate) fn has_wrong_checksum(&self) -> bool {
         self.backend.damage().is_some_and(|damage| damage.cause == backend::Cause::Checksum)
     }
-}
-
-/// The handles for asking the other members.
-#[derive(Debug, Clone)]
-pub(crate) struct Others {
-    pub(crate) local: LocalMember,
-    pub(crate) cluster: Arc<ClusterView>,
-    pub(crate) peers: Arc<Peers>,
 }
 
 /// The state of a running member.
@@ -109,27 +97,19 @@ pub(crate) struct Server {
     pub(crate) traces: Option<Traces>,
     /// Promotions of learners that this member is forwarding to the leader.
     pub(crate) forwarded_promotions: forwarded_promotions::ForwardedPromotions,
-    /// The fields of [`Server::status`] that tasks set. Change a field with `send_modify`.
+    /// The jobs that tasks announce in [`Server::status`]. Change a field with `send_modify`.
     pub(crate) jobs: watch::Sender<MemberStatus>,
-    pub(crate) leaving: Arc<leaving::Leaving>,
     pub(crate) backup_requests: Arc<backup_requests::BackupRequests>,
     pub(crate) certificates: Arc<certificates::Certificates>,
-    pub(crate) quarantine: Arc<Quarantine>,
-    /// Whether the member has withdrawn from the cluster, because its volume is full. `tasks::space` decides that.
-    pub(crate) is_withdrawn: watch::Sender<bool>,
-    /// Whether the client ports are closed: while it is withdrawn, and then until it has caught up.
-    pub(crate) refuses_clients: watch::Sender<bool>,
+    pub(crate) health: Arc<Health>,
     pub(crate) websocket_tasks: Arc<WebSocketTasks>,
 }
 
 impl Server {
-    pub(crate) fn others(&self) -> Others {
-        self.raft.others()
-    }
-
-    /// Returns the status that peers get from `/retcd/status`.
-    pub(crate) fn status(&self) -> MemberStatus {
-        StatusReporter::of(self).status()
+    /// Returns all members but this one.
+    pub(crate) fn other_members(&self) -> Vec<Member> {
+        let known = self.cluster.get();
+        known.membership.members().filter(|m| m.id != self.local.member_id).cloned().collect()
     }
 
     /// Returns a response header without a revision.

@@ -91,11 +91,11 @@ pub(crate) struct RaftNode {
     pub(crate) status: Arc<RaftStatus>,
     /// Held while a membership change of this member is in progress. Raft takes only one at a time.
     pub(crate) conf_change_turn: Arc<tokio::sync::Mutex<()>>,
-    pub(crate) local: LocalMember,
+    pub(super) local: LocalMember,
     pub(crate) config: Arc<Config>,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) access: Arc<Access>,
-    pub(crate) pipeline: Pipeline,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) access: Arc<Access>,
+    pub(super) pipeline: Pipeline,
 }
 
 impl RaftNode {
@@ -108,11 +108,6 @@ impl RaftNode {
     ) -> Self {
         let (status, conf_change_turn) = (Arc::clone(&pipeline.status), Arc::default());
         Self { status, conf_change_turn, local, config, metrics, access, pipeline }
-    }
-
-    pub(crate) fn others(&self) -> super::Others {
-        let Pipeline { cluster, peers, .. } = &self.pipeline;
-        super::Others { local: self.local, cluster: Arc::clone(cluster), peers: Arc::clone(peers) }
     }
 
     /// Waits until this member's applied state is new enough for a linearizable read.
@@ -167,7 +162,7 @@ impl RaftNode {
 
     /// Keeps the tasks of a quarantined member from acting on its database.
     fn check_quarantine(&self) -> Result<(), Refusal> {
-        if self.pipeline.quarantine.is_active() { Err(Refusal::Quarantined) } else { Ok(()) }
+        if self.pipeline.health.quarantined.is_set() { Err(Refusal::Quarantined) } else { Ok(()) }
     }
 
     /// Refuses a request if too many committed entries are not applied yet.
@@ -301,8 +296,7 @@ impl RaftNode {
 
     /// Returns the facts that explain the timeout of a proposal.
     pub(crate) fn leader_view(&self) -> LeaderView {
-        let transport = self.pipeline.peers.transport();
-        let since = |id: u64| transport.and_then(|transport| transport.active_since(id));
+        let since = |id| self.pipeline.peers.active_since(id);
         let known = self.pipeline.cluster.get();
         let members = known.membership.members();
         LeaderView {
@@ -435,7 +429,7 @@ impl RaftNode {
             match tokio::time::timeout(SPACE_PATIENCE, &mut done).await {
                 // A commit that fails ends the member.
                 Ok(answer) => return answer.map(drop).map_err(|_| Refusal::Stopped),
-                Err(_) if self.status.commit_waits_for_space() => {
+                Err(_) if self.pipeline.health.space.borrow().commit_waits => {
                     return Err(RequestError::NoSpace.into());
                 }
                 Err(_) => {}

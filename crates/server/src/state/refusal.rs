@@ -39,7 +39,7 @@ pub(crate) enum Refusal {
     #[error("leader transfer timed out")]
     TransferTimeout,
     /// The member is quarantined.
-    #[error("{}", crate::pipeline::quarantine::MESSAGE)]
+    #[error("{}", crate::pipeline::health::QUARANTINED)]
     Quarantined,
     /// The member stops.
     #[error("stopped")]

@@ -16,33 +16,13 @@ use proto::etcdserverpb::AlarmType;
 use crate::ops::maintenance::MaintenanceError;
 use crate::ops::maintenance::defrag::{self, Announcement};
 use crate::ops::{alarms, peer_status};
-use crate::state::runtime_config::RuntimeConfig;
-use crate::state::{RaftNode, Refusal, Server, StatusReporter, Storage};
+use crate::state::{Refusal, Server};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The parts of the member that the task uses.
-pub(crate) struct Handles {
-    raft: RaftNode,
-    reporter: StatusReporter,
-    storage: Storage,
-    runtime: Arc<RuntimeConfig>,
-}
-
-impl Handles {
-    pub(crate) fn of(server: &Server) -> Arc<Self> {
-        Arc::new(Self {
-            raft: server.raft.clone(),
-            reporter: StatusReporter::of(server),
-            storage: server.storage.clone(),
-            runtime: Arc::clone(&server.runtime),
-        })
-    }
-}
-
 /// Runs as long as the member, if one of the two features is on.
-pub(crate) async fn run(handles: Arc<Handles>) {
-    let config = &handles.raft.config;
+pub(crate) async fn run(server: Arc<Server>) {
+    let config = &server.config;
     if config.auto_defrag.is_none() && !config.auto_disalarm {
         return;
     }
@@ -54,10 +34,10 @@ pub(crate) async fn run(handles: Arc<Handles>) {
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         if let Some(task) = &mut task {
-            task.check(&handles).await;
+            task.check(&server).await;
         }
         if config.auto_disalarm {
-            disarm_if_there_is_room(&handles).await;
+            disarm_if_there_is_room(&server).await;
         }
     }
 }
@@ -70,28 +50,28 @@ struct AutoDefrag {
 }
 
 impl AutoDefrag {
-    async fn check(&mut self, handles: &Arc<Handles>) {
-        let sample = sample(handles);
-        let may_start = policy::may_start(&handles.reporter.status());
+    async fn check(&mut self, server: &Server) {
+        let sample = sample(server);
+        let may_start = policy::may_start(&server.status());
         let due = self.planner.observe(&sample, self.epoch.elapsed()).filter(|_| may_start);
-        handles.reporter.jobs.send_modify(|jobs| jobs.wants_defrag = due.is_some());
+        server.jobs.send_modify(|jobs| jobs.wants_defrag = due.is_some());
         let Some(due) = due else { return };
         // Only an operator may fill the volume to find out whether the copy is smaller than that.
-        let space = handles.storage.volumes.space();
+        let space = server.storage.volumes.space();
         if let Err(error) = space.check_copy(space.live_bytes) {
             let retry_in = format_duration(self.planner.failed(self.epoch.elapsed()));
-            handles.raft.metrics.committing.defrag_failures.count();
+            server.metrics.committing.defrag_failures.count();
             return tracing::warn!(%error, retry_in, "automatic defragmentation will be retried");
         }
-        let Some(announcement) = self.take_turn(handles, due).await else { return };
+        let Some(announcement) = self.take_turn(server, due).await else { return };
         tracing::info!(
             reason = due.reason.text(),
             current_db_size = format_bytes(sample.total_bytes),
             reclaimable = format_bytes(sample.free_bytes()),
             "starting automatic defragmentation"
         );
-        let result = defrag::rewrite(&handles.raft).await;
-        handles.reporter.jobs.send_modify(|jobs| jobs.wants_defrag = false);
+        let result = defrag::rewrite(server).await;
+        server.jobs.send_modify(|jobs| jobs.wants_defrag = false);
         drop(announcement);
         match result {
             Ok(()) => self.planner.succeeded(),
@@ -105,14 +85,14 @@ impl AutoDefrag {
     }
 
     /// Returns the announcement of the defragmentation, if it is this member's turn.
-    async fn take_turn(&mut self, handles: &Arc<Handles>, due: Due) -> Option<Announcement> {
+    async fn take_turn(&mut self, server: &Server, due: Due) -> Option<Announcement> {
         let turn = async || {
-            let peers = peer_status::fetch(&handles.raft.others()).await;
-            policy::turn(handles.raft.local.member_id, handles.raft.status.leader().0, &peers, due)
+            let peers = peer_status::fetch(server).await;
+            policy::turn(server.local.member_id, server.raft.status.leader().0, &peers, due)
         };
         match turn().await {
             Turn::Go => {
-                let announcement = Announcement::new(&handles.reporter.jobs);
+                let announcement = Announcement::new(&server.health);
                 self.waits_for = None;
                 return (turn().await == Turn::Go).then_some(announcement);
             }
@@ -129,37 +109,30 @@ impl AutoDefrag {
     }
 }
 
-fn sample(handles: &Handles) -> Sample {
-    let storage = &handles.storage;
+fn sample(server: &Server) -> Sample {
+    let storage = &server.storage;
     let compacted = *storage.compacted.borrow();
     Sample {
         total_bytes: storage.backend.size().total_bytes,
         live_bytes: storage.backend.live_bytes(),
-        quota_bytes: handles.runtime.get().quota_bytes(),
-        has_alarm: !handles
-            .raft
-            .pipeline
-            .cluster
-            .get()
-            .alarms
-            .list(AlarmType::Nospace.into())
-            .is_empty(),
+        quota_bytes: server.runtime.get().quota_bytes(),
+        has_alarm: !server.cluster.get().alarms.list(AlarmType::Nospace.into()).is_empty(),
         compacted,
         is_compacting: storage.store.compact_revision() > compacted,
     }
 }
 
 /// Clears the NOSPACE alarm of this member. Only a member itself knows its size, its quota and its free disk space.
-async fn disarm_if_there_is_room(handles: &Handles) {
-    let member_id = handles.raft.local.member_id;
-    let active = handles.raft.pipeline.cluster.get().alarms.list(AlarmType::Nospace.into());
+async fn disarm_if_there_is_room(server: &Server) {
+    let member_id = server.local.member_id;
+    let active = server.cluster.get().alarms.list(AlarmType::Nospace.into());
     let Some(&alarm) = active.iter().find(|alarm| alarm.member_id == member_id) else { return };
-    let size_bytes = handles.storage.backend.size_when_committed();
-    let volume_has_room = !handles.raft.status.space().borrow().needs_alarm();
-    if !policy::may_disarm(size_bytes, handles.runtime.get().quota_bytes(), volume_has_room) {
+    let size_bytes = server.storage.backend.size_when_committed();
+    let volume_has_room = !server.health.space.borrow().needs_alarm();
+    if !policy::may_disarm(size_bytes, server.runtime.get().quota_bytes(), volume_has_room) {
         return;
     }
-    match alarms::clear(&handles.raft, alarm).await {
+    match alarms::clear(&server.raft, alarm).await {
         Ok(()) => tracing::info!(
             current_db_size = format_bytes(size_bytes),
             "cleared this member's NOSPACE alarm: the database is below 90% of the quota, and its volume has room"

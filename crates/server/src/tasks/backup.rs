@@ -19,9 +19,8 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::access::Passwords;
 use crate::config::{self, Config};
-use crate::state::backup_requests::{BackupRequest, BackupRequests};
-use crate::state::runtime_config::RuntimeConfig;
-use crate::state::{RaftNode, Server, StatusReporter, Storage};
+use crate::state::Server;
+use crate::state::backup_requests::BackupRequest;
 use actions::Actions;
 use history_file::HistoryFiles;
 
@@ -34,29 +33,13 @@ const FILE_IO_LIMIT: Duration = Duration::from_millis(500);
 /// Most threads for file operations. Each attempt on a hung mount leaves one behind.
 const FILE_THREADS_MAX: usize = 32;
 
-/// The parts of the member that the task uses.
+/// The sources of the backups.
 pub(crate) struct Handles {
-    raft: RaftNode,
-    reporter: StatusReporter,
-    storage: Storage,
-    runtime: Arc<RuntimeConfig>,
-    backup_requests: Arc<BackupRequests>,
-    buffer_bytes: usize,
-    wal: wal::EntryReader,
-}
-
-impl Handles {
-    pub(crate) fn of(server: &Server, wal: wal::EntryReader) -> Arc<Self> {
-        Arc::new(Self {
-            raft: server.raft.clone(),
-            reporter: StatusReporter::of(server),
-            storage: server.storage.clone(),
-            runtime: Arc::clone(&server.runtime),
-            backup_requests: Arc::clone(&server.backup_requests),
-            buffer_bytes: buffer_bytes(&server.memory.limits),
-            wal,
-        })
-    }
+    pub(crate) server: Arc<Server>,
+    pub(crate) wal: wal::EntryReader,
+    /// See [`feed`].
+    pub(crate) feed: Option<Arc<Feed>>,
+    pub(crate) snap_dir: Arc<dyn vfs::Dir>,
 }
 
 /// Returns the queue of applied entries, or `None` if `--backup-log` is off and no reload can turn it on.
@@ -79,21 +62,15 @@ pub(crate) struct BackupTask {
 }
 
 impl BackupTask {
-    pub(crate) fn start(
-        handles: &Arc<Handles>,
-        feed: Option<Arc<Feed>>,
-        snap_dir: Arc<dyn vfs::Dir>,
-    ) -> Self {
-        let handles = Arc::clone(handles);
+    pub(crate) fn start(handles: Arc<Handles>) -> Self {
         let (stop, mut stopped) = oneshot::channel();
-        let mut settings = handles.runtime.get();
-        let mut thread =
-            BackupThread::start(&handles, &settings, feed.clone(), Arc::clone(&snap_dir));
+        let mut settings = handles.server.runtime.get();
+        let mut thread = BackupThread::start(&handles, &settings);
         let task = tokio::spawn(async move {
             loop {
                 let order = tokio::select! {
                     order = &mut stopped => Some(order == Ok(true)),
-                    () = handles.runtime.wait_for(|config| config.backup != settings.backup || config.backup_options != settings.backup_options) => None,
+                    () = handles.server.runtime.wait_for(|config| config.backup != settings.backup || config.backup_options != settings.backup_options) => None,
                 };
                 if let Some(thread) = thread {
                     thread.stop(order.unwrap_or(true)).await;
@@ -101,15 +78,14 @@ impl BackupTask {
                 if order.is_some() {
                     return;
                 }
-                feed.as_ref().inspect(|feed| feed.close());
-                settings = handles.runtime.get();
+                handles.feed.as_ref().inspect(|feed| feed.close());
+                settings = handles.server.runtime.get();
                 if settings.backup.is_none() {
-                    handles.reporter.jobs.send_modify(|jobs| {
+                    handles.server.jobs.send_modify(|jobs| {
                         (jobs.history_ids, jobs.backup_policy) = Default::default()
                     });
                 }
-                thread =
-                    BackupThread::start(&handles, &settings, feed.clone(), Arc::clone(&snap_dir));
+                thread = BackupThread::start(&handles, &settings);
             }
         });
         Self { stop, task }
@@ -133,17 +109,11 @@ struct BackupThread {
 
 impl BackupThread {
     /// Starts the thread if backups are configured. A failure is only logged: the member runs without backups.
-    fn start(
-        handles: &Arc<Handles>,
-        config: &Config,
-        feed: Option<Arc<Feed>>,
-        snap_dir: Arc<dyn vfs::Dir>,
-    ) -> Option<Self> {
-        let started =
-            Self::spawn(handles, config.backup.as_ref()?, &config.backup_options, feed, snap_dir);
+    fn start(handles: &Arc<Handles>, config: &Config) -> Option<Self> {
+        let started = Self::spawn(handles, config.backup.as_ref()?, &config.backup_options);
         let failed = |error: &String| {
             tracing::error!(error, "no backups are taken: correct the settings and restart");
-            handles.raft.metrics.backup.set(
+            handles.server.metrics.backup.set(
                 Status { backup_failures: 1, ..Status::default() },
                 &[(Problem::Backup, error.clone())].into(),
             );
@@ -155,8 +125,6 @@ impl BackupThread {
         handles: &Arc<Handles>,
         config: &config::Backup,
         options: &config::BackupOptions,
-        feed: Option<Arc<Feed>>,
-        snap_dir: Arc<dyn vfs::Dir>,
     ) -> Result<Self, Box<dyn std::error::Error>> {
         config.check()?;
         let codec = options.codec()?;
@@ -169,7 +137,7 @@ impl BackupThread {
             encrypted = !options.recipients.is_empty(),
             "backups are enabled"
         );
-        let files = Arc::new(HistoryFiles::load(&handles.raft.config));
+        let files = Arc::new(HistoryFiles::load(&handles.server.config));
         let (history_ids, state) = files.content.borrow().clone();
         let explicit = RetentionRules {
             keep: options.is_explicit("backup-retention", &config.retention.to_string()),
@@ -181,9 +149,9 @@ impl BackupThread {
             ),
         };
         let settings = Settings {
-            cluster_id: handles.raft.local.cluster_id,
-            member_id: handles.raft.local.member_id,
-            member_name: handles.raft.config.name.clone(),
+            cluster_id: handles.server.local.cluster_id,
+            member_id: handles.server.local.member_id,
+            member_name: handles.server.config.name.clone(),
             history_ids,
             state,
             location: location.to_string(),
@@ -192,34 +160,23 @@ impl BackupThread {
             explicit,
             keep_daily: options.keep_daily,
             keep_weekly: options.keep_weekly,
-            version: handles.raft.local.version.to_string(),
+            version: handles.server.local.version.to_string(),
             interval: config.interval,
             retention: config.retention,
             log_interval: config.log_interval,
-            log_bytes_max: handles.buffer_bytes,
+            log_bytes_max: buffer_bytes(&handles.server.memory.limits),
             password_hasher: Some(Passwords::hash_logged),
         };
-        handles.reporter.jobs.send_modify(|jobs| {
+        handles.server.jobs.send_modify(|jobs| {
             (jobs.history_ids, jobs.backup_policy) =
                 (settings.history_ids.clone(), Some(settings.policy()))
         });
-        let feed = feed.unwrap_or_else(|| Arc::new(Feed::new(0)));
+        let feed = handles.feed.clone().unwrap_or_else(|| Arc::new(Feed::new(0)));
         let backups = Backups::new(settings.clone(), feed, Duration::ZERO);
-        let actions = Actions::new(
-            handles,
-            settings,
-            (
-                location,
-                archive_store::Options {
-                    path_style: options.s3_path_style,
-                    ..config.store_options()
-                },
-                codec,
-            ),
-            files,
-            snap_dir,
-        );
-        let requests = handles.backup_requests.open();
+        let options =
+            archive_store::Options { path_style: options.s3_path_style, ..config.store_options() };
+        let actions = Actions::new(handles, settings, (location, options, codec), files);
+        let requests = handles.server.backup_requests.open();
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();
         std::thread::Builder::new().name("backup".to_owned()).spawn(move || {
@@ -337,28 +294,27 @@ async fn run(
 }
 
 fn standing(handles: &Handles) -> Standing {
-    let (status, known) = (&handles.raft.status, handles.raft.pipeline.cluster.get());
+    let (status, known) = (&handles.server.raft.status, handles.server.cluster.get());
     let (leader, members) = (status.leader(), known.membership.members().map(|member| member.id));
     Standing {
-        is_current: leader != raft::NodeId::NONE && status.stalled().is_none(),
+        is_current: leader != raft::NodeId::NONE && handles.server.health.stalled().is_none(),
         is_damaged: is_damaged(handles),
-        has_mismatch: handles.reporter.status().has_mismatch,
-        turn: backup::turn(handles.raft.local.member_id, leader.0, members),
+        has_mismatch: handles.server.health.mismatch.is_set(),
+        turn: backup::turn(handles.server.local.member_id, leader.0, members),
     }
 }
 
 /// Returns true if this member is quarantined, its database is damaged, or a corruption check has raised an alarm for it.
 fn is_damaged(handles: &Handles) -> bool {
-    let alarms = handles.raft.pipeline.cluster.get().alarms.list(AlarmType::Corrupt.into());
-    let status = handles.reporter.status();
-    status.has_wrong_data()
-        || alarms.iter().any(|alarm| alarm.member_id == handles.raft.local.member_id)
+    let own = handles.server.local.member_id;
+    let status = handles.server.status();
+    status.has_wrong_data() || handles.server.cluster.get().has_alarm(own, AlarmType::Corrupt)
 }
 
 /// Shows the status to the peers and on the metrics page.
 fn share(handles: &Handles, status: Status, backups: &Backups) {
-    handles.raft.metrics.backup.set(status, backups.problems());
-    handles.reporter.jobs.send_if_modified(|jobs| {
+    handles.server.metrics.backup.set(status, backups.problems());
+    handles.server.jobs.send_if_modified(|jobs| {
         (jobs.store, jobs.log_backup) = (backups.marker(), status.log_backup);
         let before = (jobs.is_backing_up, jobs.is_archiving);
         (jobs.is_backing_up, jobs.is_archiving) = (status.is_backing_up, status.is_archiving);
@@ -369,7 +325,7 @@ fn share(handles: &Handles, status: Status, backups: &Backups) {
 /// Passes the member's identity to its files and its peers.
 fn share_identity(actions: &Actions, backups: &Backups) {
     let new = (backups.history_ids().clone(), backups.state().clone());
-    let jobs = &actions.handles.reporter.jobs;
+    let jobs = &actions.handles.server.jobs;
     if *actions.files.content.borrow() != new || jobs.borrow().lineage.is_none() {
         let lineage = Box::new(new.1.origin.lineage.clone());
         jobs.send_modify(|jobs| (jobs.history_ids, jobs.lineage) = (new.0.clone(), Some(lineage)));

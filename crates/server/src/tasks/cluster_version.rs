@@ -6,16 +6,17 @@
 //! Upstream: `server/etcdserver/cluster_util.go`, `server.go` (`monitorVersions`, 3.5.30), `version/monitor.go`
 //! (3.6.14).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use machine::{Downgrade, Version};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::membershippb::ClusterVersionSetRequest;
 
-use super::peer_versions;
 use super::pre_3_5_members;
 use crate::ops;
-use crate::state::RaftNode;
+use crate::ops::peer_status;
+use crate::state::Server;
 
 /// Interval at which the leader checks the members' versions.
 const EVERY: Duration = Duration::from_secs(4);
@@ -23,11 +24,11 @@ const EVERY: Duration = Duration::from_secs(4);
 pub(crate) const UNDECIDED: Version = Version::v3(0, 0);
 
 /// Updates the cluster version whenever this member leads. Runs as long as the member.
-pub(crate) async fn watch(raft: RaftNode) {
-    let mut leadership = raft.status.leadership();
+pub(crate) async fn watch(server: Arc<Server>) {
+    let mut leadership = server.raft.status.leadership();
     loop {
-        if raft.status.is_leader() {
-            update(&raft).await;
+        if server.raft.status.is_leader() {
+            update(&server).await;
         }
         // Check at once after a change of leader: a new cluster has no version until its first leader has checked.
         let _ = tokio::time::timeout(EVERY, leadership.changed()).await;
@@ -35,9 +36,9 @@ pub(crate) async fn watch(raft: RaftNode) {
 }
 
 /// Waits until the cluster has a version, if this member is the leader that sets it. So clients find a complete cluster.
-pub(crate) async fn settled(raft: &RaftNode) {
-    let (mut changes, mut leadership) = (raft.pipeline.cluster.changes(), raft.status.leadership());
-    while raft.status.is_leader() && raft.pipeline.cluster.get().membership.version().is_none() {
+pub(crate) async fn settled(server: &Server) {
+    let (mut changes, mut leadership) = (server.cluster.changes(), server.raft.status.leadership());
+    while server.raft.status.is_leader() && server.cluster.get().membership.version().is_none() {
         let changed = tokio::select! {
             changed = changes.changed() => changed,
             changed = leadership.changed() => changed,
@@ -50,21 +51,21 @@ pub(crate) async fn settled(raft: &RaftNode) {
 }
 
 /// Checks the members' versions once, and proposes a new cluster version if it has changed.
-pub(crate) async fn update(raft: &RaftNode) {
-    let known = raft.pipeline.cluster.get();
+pub(crate) async fn update(server: &Server) {
+    let known = server.cluster.get();
     if known.membership.members().len() == 0 {
         // The entries that add the founding members are not applied yet.
         return;
     }
     let current = known.membership.version();
     // In a new cluster, this waits until the members can be asked, for a limited time.
-    let others = pre_3_5_members::ask(raft).await;
-    let lowest = versions(raft, &others).and_then(|versions| versions.into_iter().min());
-    let Some(next) = decide(raft.local.version, current, lowest, known.membership.downgrade())
+    let others = pre_3_5_members::ask(server).await;
+    let lowest = versions(server, &others).and_then(|versions| versions.into_iter().min());
+    let Some(next) = decide(server.local.version, current, lowest, known.membership.downgrade())
     else {
         return;
     };
-    let (op, api) = if pre_3_5_members::may_exist(raft.local.version, current, &others) {
+    let (op, api) = if pre_3_5_members::may_exist(server.local.version, current, &others) {
         (machine::v2::cluster_version(next), "v2")
     } else {
         (Op::ClusterVersionSet(ClusterVersionSetRequest { ver: next.to_string() }), "v3")
@@ -75,7 +76,7 @@ pub(crate) async fn update(raft: &RaftNode) {
         }
         Some(from) => tracing::info!(%from, to = %next, "updating cluster version using {api} API"),
     }
-    if let Err(error) = raft.propose(op.into()).await {
+    if let Err(error) = server.raft.propose(op.into()).await {
         // The next check tries again.
         tracing::warn!(error = %error, "failed to update cluster version");
     }
@@ -105,40 +106,40 @@ fn decide(
 }
 
 /// Ends a downgrade when all members run the target version. Acts whenever this member leads, and runs as long as the member.
-pub(crate) async fn watch_downgrade(raft: RaftNode) {
-    let every = raft.config.downgrade_check_interval;
+pub(crate) async fn watch_downgrade(server: Arc<Server>) {
+    let every = server.config.downgrade_check_interval;
     if every.is_zero() {
         return;
     }
     loop {
         tokio::time::sleep(every).await;
-        if raft.status.is_leader() {
-            end_downgrade(&raft).await;
+        if server.raft.status.is_leader() {
+            end_downgrade(&server).await;
         }
     }
 }
 
 /// Ends the downgrade that is enabled, if it is complete.
-pub(crate) async fn end_downgrade(raft: &RaftNode) {
-    let known = raft.pipeline.cluster.get();
+pub(crate) async fn end_downgrade(server: &Server) {
+    let known = server.cluster.get();
     let downgrade = known.membership.downgrade();
     let Some(target) = Version::parse(&downgrade.target_version).filter(|_| downgrade.enabled)
     else {
         return;
     };
-    let versions = versions(raft, &peer_versions::fetch(&raft.others()).await).unwrap_or_default();
+    let versions = versions(server, &peer_status::versions(server).await).unwrap_or_default();
     if versions.is_empty() || versions.iter().any(|version| version.of_cluster() != target) {
         return;
     }
     tracing::info!(cluster_version = %target, "the cluster has been downgraded");
-    if let Err(error) = ops::downgrade::cancel(raft).await {
+    if let Err(error) = ops::downgrade::cancel(server).await {
         tracing::warn!(%error, "failed to cancel downgrade");
     }
 }
 
 /// Returns the versions of all members; `None` unless all of them reported theirs.
-fn versions(raft: &RaftNode, others: &[(u64, Option<Version>)]) -> Option<Vec<Version>> {
-    let mut versions = vec![raft.local.version];
+fn versions(server: &Server, others: &[(u64, Option<Version>)]) -> Option<Vec<Version>> {
+    let mut versions = vec![server.local.version];
     for &(id, version) in others {
         if version.is_none() {
             tracing::warn!(remote_member_id = format!("{id:x}"), "failed to get version");

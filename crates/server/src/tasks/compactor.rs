@@ -15,8 +15,7 @@ use proto::etcdserverpb::CompactionRequest;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 
 use crate::config::AutoCompaction;
-use crate::state::runtime_config::RuntimeConfig;
-use crate::state::{RaftNode, Refusal, Server, Storage};
+use crate::state::{Refusal, Server};
 
 /// Interval at which revision mode checks the number of revisions.
 const REVISION_INTERVAL: Duration = Duration::from_secs(5 * 60);
@@ -27,58 +26,41 @@ const RECORDS_PER_PERIOD: u32 = 10;
 /// Maximum time between two compactions in periodic mode.
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// The handles that the task uses.
-pub(crate) struct Compactor {
-    runtime: Arc<RuntimeConfig>,
-    raft: RaftNode,
-    storage: Storage,
-}
-
-impl Compactor {
-    pub(crate) fn of(server: &Server) -> Self {
-        Self {
-            runtime: Arc::clone(&server.runtime),
-            raft: server.raft.clone(),
-            storage: server.storage.clone(),
-        }
-    }
-}
-
 /// Runs auto-compaction as long as the member runs. It starts over when a reload changes its settings.
-pub(crate) async fn run(task: Compactor) {
+pub(crate) async fn run(server: Arc<Server>) {
     loop {
-        let settings = task.runtime.get().auto_compaction;
+        let settings = server.runtime.get().auto_compaction;
         let compacting = async {
             match settings {
                 AutoCompaction::Off => std::future::pending().await,
-                AutoCompaction::Periodic(period) => periodic(&task, period).await,
-                AutoCompaction::Revision(retention) => by_revision(&task, retention).await,
+                AutoCompaction::Periodic(period) => periodic(&server, period).await,
+                AutoCompaction::Revision(retention) => by_revision(&server, retention).await,
             }
         };
         tokio::select! {
             () = compacting => return,
-            () = task.runtime.wait_for(|config| config.auto_compaction != settings) => {}
+            () = server.runtime.wait_for(|config| config.auto_compaction != settings) => {}
         }
     }
 }
 
-async fn periodic(task: &Compactor, period: Duration) {
+async fn periodic(server: &Server, period: Duration) {
     let began = tokio::time::Instant::now();
     let mut history = History::new(period);
     loop {
-        history.record(task.storage.store.current_revision());
+        history.record(server.storage.store.current_revision());
         tokio::time::sleep(history.record_interval).await;
         // A follower records revisions too: it may lead by the time they are a period old.
-        if task.raft.status.is_leader()
+        if server.raft.status.is_leader()
             && let Some(revision) = history.due(began.elapsed())
-            && compact(task, revision, Mode::Periodic(period)).await
+            && compact(server, revision, Mode::Periodic(period)).await
         {
             history.compacted(revision, began.elapsed());
         }
     }
 }
 
-async fn by_revision(task: &Compactor, retention: i64) {
+async fn by_revision(server: &Server, retention: i64) {
     if retention >= config::UNREACHABLE_RETENTION {
         tracing::warn!(
             revision_compaction_retention = retention,
@@ -90,17 +72,17 @@ async fn by_revision(task: &Compactor, retention: i64) {
     let mut compacted = 0;
     loop {
         tokio::time::sleep(REVISION_INTERVAL).await;
-        compact_by_retention(task, retention, &mut compacted).await;
+        compact_by_retention(server, retention, &mut compacted).await;
     }
 }
 
 /// Compacts if this member leads, and has more than `retention` revisions and new ones since the last time.
-async fn compact_by_retention(task: &Compactor, retention: i64, compacted: &mut i64) {
-    let revision = task.storage.store.current_revision().saturating_sub(retention);
+async fn compact_by_retention(server: &Server, retention: i64, compacted: &mut i64) {
+    let revision = server.storage.store.current_revision().saturating_sub(retention);
     if revision > 0
         && revision != *compacted
-        && task.raft.status.is_leader()
-        && compact(task, revision, Mode::Revision(retention)).await
+        && server.raft.status.is_leader()
+        && compact(server, revision, Mode::Revision(retention)).await
     {
         *compacted = revision;
     }
@@ -113,48 +95,24 @@ enum Mode {
     Revision(i64),
 }
 
-impl Mode {
-    fn name(self) -> &'static str {
-        match self {
-            Self::Periodic(_) => "periodic",
-            Self::Revision(_) => "revision",
-        }
-    }
-
-    fn period(self) -> Option<String> {
-        match self {
-            Self::Periodic(period) => Some(gotext::format_duration(period)),
-            Self::Revision(_) => None,
-        }
-    }
-
-    fn retention(self) -> Option<i64> {
-        match self {
-            Self::Periodic(_) => None,
-            Self::Revision(retention) => Some(retention),
-        }
-    }
-}
-
 /// Compacts at a revision. Returns true if the revision is compacted now, by this or another request; false if it is to be
 /// tried again.
-async fn compact(task: &Compactor, revision: i64, mode: Mode) -> bool {
+async fn compact(server: &Server, revision: i64, mode: Mode) -> bool {
     use machine::RequestError::Store;
     use mvcc::RequestError::Compacted;
     let begun = Instant::now();
-    let (name, compact_period) = (mode.name(), mode.period());
-    let revision_compaction_retention = mode.retention();
+    let (name, compact_period, revision_compaction_retention) = match mode {
+        Mode::Periodic(period) => ("periodic", Some(gotext::format_duration(period)), None),
+        Mode::Revision(retention) => ("revision", None, Some(retention)),
+    };
     tracing::info!(
         revision,
         compact_period,
         revision_compaction_retention,
         "starting auto {name} compaction"
     );
-    match task
-        .raft
-        .propose(Op::Compaction(CompactionRequest { revision, physical: false }).into())
-        .await
-    {
+    let op = Op::Compaction(CompactionRequest { revision, physical: false });
+    match server.raft.propose(op.into()).await {
         // The member stops, so there is nothing to try again.
         Err(Refusal::Stopped) => true,
         Ok(_) | Err(Refusal::Request(Store(Compacted { .. }))) => {
@@ -239,7 +197,7 @@ mod tests {
     async fn auto_compaction_keeps_the_retained_revisions() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let server = &Compactor::of(unconnected::server(&member));
+        let server = unconnected::server(&member);
         let put = async |count| {
             for _ in 0..count {
                 let put = PutRequest { key: "k".into(), ..PutRequest::default() };
@@ -285,8 +243,8 @@ mod tests {
         let (member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
         let (lines, _told) = Lines::gather();
         for (retention, warnings) in [(10_000_000, 0), (2_000_000_000, 1)] {
-            let task = Compactor::of(unconnected::server(&member));
-            let running = by_revision(&task, retention);
+            let server = unconnected::server(&member);
+            let running = by_revision(server, retention);
             tokio::time::timeout(Duration::ZERO, running).await.unwrap_err();
             assert_eq!(lines.with(&["WARN", "--auto-compaction-mode=periodic"]), warnings);
         }
@@ -300,7 +258,7 @@ mod tests {
         let (lines, _told) = Lines::gather();
         let mut compacted = 0;
         // Its newest revision is 1.
-        compact_by_retention(&Compactor::of(unconnected::server(&member)), 0, &mut compacted).await;
+        compact_by_retention(unconnected::server(&member), 0, &mut compacted).await;
         assert_eq!((lines.with(&["auto revision compaction"]), compacted), (0, 0));
         member.stop().await;
     }

@@ -19,19 +19,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use http::StatusCode;
 use mvcc::RevisionHash;
 use peer::answers::PeerHash;
 use peer::{Dialler, PeerClient, Question, answers};
 use proto::etcdserverpb::AlarmType;
-use serde_json::json;
 
 use crate::config::Config;
 use crate::ops::alarms;
 use crate::ops::maintenance::{MaintenanceError, hash_kv};
-use crate::state::{Others, RaftNode, Server, Storage};
-
-pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+use crate::state::Server;
 
 /// Why the check at start failed.
 #[derive(Debug, thiserror::Error)]
@@ -115,36 +112,17 @@ fn differing(own: RevisionHash, peers: &[Peer]) -> usize {
     differing
 }
 
-/// The handles that the task uses.
-pub(crate) struct CorruptionChecker {
-    config: Arc<Config>,
-    raft: RaftNode,
-    storage: Storage,
-    others: Others,
-}
-
-impl CorruptionChecker {
-    pub(crate) fn of(server: &Server) -> Self {
-        Self {
-            config: Arc::clone(&server.config),
-            raft: server.raft.clone(),
-            storage: server.storage.clone(),
-            others: server.others(),
-        }
-    }
-}
-
 /// Runs the check at `corrupt_check_time` intervals, whenever this member leads. Returns only if the check is off.
-pub(crate) async fn watch(task: CorruptionChecker) {
-    let every = task.config.corrupt_check_time;
+pub(crate) async fn watch(server: Arc<Server>) {
+    let every = server.config.corrupt_check_time;
     if every.is_zero() {
         return;
     }
     tracing::info!(interval = ?every, "enabled corruption checking");
     loop {
         tokio::time::sleep(every).await;
-        if task.raft.status.is_leader()
-            && let Err(reason) = check(&task).await
+        if server.raft.status.is_leader()
+            && let Err(reason) = check(&server).await
         {
             tracing::warn!(%reason, "failed to check hash KV");
         }
@@ -152,13 +130,13 @@ pub(crate) async fn watch(task: CorruptionChecker) {
 }
 
 /// Runs the check once.
-pub(crate) async fn check(task: &CorruptionChecker) -> Result<(), MaintenanceError> {
-    let before = hash_kv(&task.storage, 0).await?;
-    let peers = ask(task, before.hashed.revision).await;
-    task.raft.linearizable().await?;
-    let after = hash_kv(&task.storage, 0).await?;
-    if let Some(id) = suspect(task.others.local.member_id, &before, &after, &peers) {
-        raise_corrupt_alarm(task, id).await;
+pub(crate) async fn check(server: &Server) -> Result<(), MaintenanceError> {
+    let before = hash_kv(&server.storage, 0).await?;
+    let peers = ask(server, before.hashed.revision).await;
+    server.raft.linearizable().await?;
+    let after = hash_kv(&server.storage, 0).await?;
+    if let Some(id) = suspect(server.local.member_id, &before, &after, &peers) {
+        raise_corrupt_alarm(server, id).await;
     }
     let checked = peers.iter().filter(|peer| peer.hash.is_some()).count();
     tracing::info!(number_of_peers_checked = checked, "finished peer corruption check");
@@ -219,35 +197,35 @@ fn suspect(
 }
 
 /// Runs the check of compaction hashes, whenever this member leads. Returns only if the check is off.
-pub(crate) async fn watch_compactions(task: CorruptionChecker) {
-    let every = task.config.compact_hash_check_time;
-    if !task.config.compact_hash_check_enabled || every.is_zero() {
+pub(crate) async fn watch_compactions(server: Arc<Server>) {
+    let every = server.config.compact_hash_check_time;
+    if !server.config.compact_hash_check_enabled || every.is_zero() {
         return;
     }
     tracing::info!(interval = ?every, "enabled compact hash checking");
     let mut checked = 0;
     loop {
         tokio::time::sleep(every).await;
-        if task.raft.status.is_leader() {
-            check_compactions(&task, &mut checked).await;
+        if server.raft.status.is_leader() {
+            check_compactions(&server, &mut checked).await;
         }
     }
 }
 
 /// Compares the hashes of the compactions after revision `checked`. Sets `checked` to the newest revision on which all
 /// members agree.
-pub(crate) async fn check_compactions(task: &CorruptionChecker, checked: &mut i64) {
+pub(crate) async fn check_compactions(server: &Server, checked: &mut i64) {
     let mut count = 0_usize;
-    for own in task.storage.store.compaction_hashes() {
+    for own in server.storage.store.compaction_hashes() {
         if own.revision <= *checked {
             continue;
         }
-        let peers = ask(task, own.revision).await;
+        let peers = ask(server, own.revision).await;
         if peers.is_empty() {
             continue;
         }
         count += 1;
-        match verdict(task.others.local.member_id, own, &peers) {
+        match verdict(server.local.member_id, own, &peers) {
             Verdict::Equal => *checked = own.revision,
             Verdict::Incomplete => {
                 tracing::info!(
@@ -258,7 +236,7 @@ pub(crate) async fn check_compactions(task: &CorruptionChecker, checked: &mut i6
             }
             Verdict::Corrupt(members) => {
                 for id in members {
-                    raise_corrupt_alarm(task, id).await;
+                    raise_corrupt_alarm(server, id).await;
                 }
             }
         }
@@ -319,28 +297,26 @@ fn verdict(own_id: u64, own: RevisionHash, peers: &[Peer]) -> Verdict {
 }
 
 /// Raises the CORRUPT alarm for a member. In 3.5 the alarm names no member, so the log has to.
-async fn raise_corrupt_alarm(task: &CorruptionChecker, member_id: u64) {
+async fn raise_corrupt_alarm(server: &Server, member_id: u64) {
     let suspect = format!("{member_id:x}");
     tracing::error!(suspect, "raising the alarm CORRUPT");
-    let member_id = if task.others.local.version.names_corrupt_member() { member_id } else { 0 };
-    if let Err(error) = alarms::raise(&task.raft, member_id, AlarmType::Corrupt).await {
+    let member_id = if server.local.version.names_corrupt_member() { member_id } else { 0 };
+    if let Err(error) = alarms::raise(&server.raft, member_id, AlarmType::Corrupt).await {
         // The next check finds it again.
         tracing::warn!(error = %error, "failed to raise an alarm");
     }
 }
 
 /// Asks all other members for their hashes at a revision.
-async fn ask(task: &CorruptionChecker, revision: i64) -> Vec<Peer> {
-    let known = task.others.cluster.get();
-    let members: Vec<(u64, Vec<String>)> =
-        known.membership.members().map(|member| (member.id, member.peer_urls.clone())).collect();
+async fn ask(server: &Server, revision: i64) -> Vec<Peer> {
+    let members: Vec<_> = server.other_members().into_iter().map(|m| (m.id, m.peer_urls)).collect();
     let hash_client = HashClient {
-        client: task.others.peers.client(),
-        cluster_id: task.others.local.cluster_id,
-        member_id: task.others.local.member_id,
+        client: server.peers.client(),
+        cluster_id: server.local.cluster_id,
+        member_id: server.local.member_id,
         // The check at start gets no such time: a peer that hangs would delay the start.
-        limit: task.config.request_timeout()
-            + peer::time_to_read(task.storage.backend.view().size().in_use_bytes),
+        limit: server.config.request_timeout()
+            + peer::time_to_read(server.storage.backend.view().size().in_use_bytes),
     };
     hash_client.peers(&members, revision).await
 }
@@ -372,35 +348,21 @@ impl HashClient<'_> {
     }
 
     async fn hash_of(&self, url: &str, revision: i64) -> Option<PeerHash> {
-        let question = hash_request(self.cluster_id, revision)?;
-        match self.client.call(url, question, self.limit).await {
-            Ok(answer) if answer.status == StatusCode::OK => {
-                let hash = answers::hash(&answer.body);
-                if hash.is_none() {
-                    tracing::warn!(url, "failed to unmarshal HashKV response");
+        match self.client.call(url, Question::hash(self.cluster_id, revision), self.limit).await {
+            Ok(response) if response.status == StatusCode::OK => {
+                match answers::hash(&response.body) {
+                    None => tracing::warn!(url, "failed to unmarshal HashKV response"),
+                    hash => return hash,
                 }
-                hash
             }
-            // The member is behind, ahead, or in another cluster. The text of the answer says which.
+            // The member is behind, ahead, or in another cluster. The text of the response says which.
             Ok(answer) => {
-                tracing::warn!(url, revision, answer = %answer, "cannot fetch hash from remote peer");
-                None
+                tracing::warn!(url, revision, %answer, "cannot fetch hash from remote peer")
             }
-            Err(error) => {
-                tracing::warn!(url, revision, error = %error, "failed hash kv request");
-                None
-            }
+            Err(error) => tracing::warn!(url, revision, %error, "failed hash kv request"),
         }
+        None
     }
-}
-
-/// Returns the request for another member's hash at a revision.
-pub(super) fn hash_request(cluster_id: u64, revision: i64) -> Option<Question<'static>> {
-    let mut headers = HeaderMap::new();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.insert(CLUSTER_ID, HeaderValue::try_from(format!("{cluster_id:x}")).ok()?);
-    let body = json!({ "revision": revision }).to_string();
-    Some(Question::get("/members/hashkv").with_headers(headers).with_body(body))
 }
 
 #[cfg(test)]

@@ -2,26 +2,20 @@
 
 use std::sync::Arc;
 
-use crate::observe::history::{History, INTERVAL};
-use crate::observe::traffic::Traffic;
+use crate::observe::history::INTERVAL;
 use crate::ops::facts;
-use crate::state::{RaftNode, Storage};
+use crate::state::Server;
 
 /// A slow request is listed for one to two periods of this many samples.
 const SLOWEST_PERIOD_SAMPLES: u32 = 30;
 
 /// Runs as long as the member.
-pub(crate) async fn run(
-    history: Arc<History>,
-    raft: RaftNode,
-    traffic: Arc<Traffic>,
-    storage: Storage,
-) {
+pub(crate) async fn run(server: Arc<Server>) {
     loop {
         for _ in 0..SLOWEST_PERIOD_SAMPLES {
             tokio::time::sleep(INTERVAL).await;
-            history.push(facts::sample(&raft, &traffic, &storage));
+            server.history.push(facts::sample(&server));
         }
-        traffic.age_slowest();
+        server.traffic.age_slowest();
     }
 }

@@ -16,10 +16,8 @@ use raft::Term;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::observe::audit::Audit;
 use crate::ops;
 use crate::ops::peer_status;
-use crate::state::leases::Leases;
 use crate::state::{Proposal, RaftNode, Refusal, Server};
 
 /// Delay before a request for a voter's applied index.
@@ -29,32 +27,15 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of checkpoints in one entry, as in etcd.
 const CHECKPOINTS_PER_ENTRY: usize = 1000;
 
-/// The parts of the member that the task uses.
-pub(crate) struct Handles {
-    raft: RaftNode,
-    leases: Leases,
-    audit: Arc<Audit>,
-}
-
-impl Handles {
-    pub(crate) fn of(server: &Server) -> Arc<Self> {
-        Arc::new(Self {
-            raft: server.raft.clone(),
-            leases: server.leases.clone(),
-            audit: Arc::clone(&server.audit),
-        })
-    }
-}
-
 /// Runs until the member stops.
-pub(crate) async fn run(handles: Arc<Handles>) {
-    tokio::join!(tick(&handles), expire(&handles));
+pub(crate) async fn run(server: Arc<Server>) {
+    tokio::join!(tick(&server), expire(&server));
 }
 
 /// Lets the lessor detect pauses of the process. It must wait for nothing but its timer.
-async fn tick(handles: &Handles) {
+async fn tick(server: &Server) {
     loop {
-        let paused = handles.leases.lessor().tick(handles.leases.now());
+        let paused = server.leases.lessor().tick(server.leases.now());
         if !paused.is_zero() {
             tracing::info!(?paused, "extended the leases, because this member was paused");
         }
@@ -62,25 +43,25 @@ async fn tick(handles: &Handles) {
     }
 }
 
-async fn expire(handles: &Arc<Handles>) {
+async fn expire(server: &Arc<Server>) {
     let (mut pace, mut voters, mut rounds) = (Pace::default(), Voters::default(), JoinSet::new());
     loop {
-        let applied = if pace.has_backlog() { voters.poll(handles) } else { Vec::new() };
-        let next_round = pace.next_round(handles.raft.status.commit().0, &applied);
-        let wait = next_round.map_or(Duration::MAX, |at| at.saturating_sub(handles.leases.now()));
+        let applied = if pace.has_backlog() { voters.poll(server) } else { Vec::new() };
+        let next_round = pace.next_round(server.raft.status.commit().0, &applied);
+        let wait = next_round.map_or(Duration::MAX, |at| at.saturating_sub(server.leases.now()));
         if wait.is_zero() {
-            let (term, expired) = take_due(handles).await;
-            let round = pace.begin_round(&handles.leases.lessor(), &expired, handles.leases.now());
-            let handles = Arc::clone(handles);
+            let (term, expired) = take_due(server).await;
+            let round = pace.begin_round(&server.leases.lessor(), &expired, server.leases.now());
+            let server = Arc::clone(server);
             rounds.spawn(async move {
-                revoke_all(&handles, term, expired).await;
+                revoke_all(&server, term, expired).await;
                 round
             });
             continue;
         }
         tokio::select! {
             () = sleep(wait) => {}
-            Some(Ok(round)) = rounds.join_next() => pace.end_round(round, handles.leases.now()),
+            Some(Ok(round)) = rounds.join_next() => pace.end_round(round, server.leases.now()),
             Some(()) = voters.receive() => {}
         }
     }
@@ -98,20 +79,19 @@ struct Voters {
 
 impl Voters {
     /// Returns the last known applied index of each connected voter, and asks for a newer one.
-    fn poll(&mut self, handles: &Arc<Handles>) -> Vec<Option<u64>> {
-        let Some(transport) = handles.raft.pipeline.peers.transport() else { return Vec::new() };
-        let known = handles.raft.pipeline.cluster.get();
+    fn poll(&mut self, server: &Arc<Server>) -> Vec<Option<u64>> {
+        let known = server.cluster.get();
         let is_live_voter =
-            |member: &&Member| !member.is_learner && transport.active_since(member.id).is_some();
+            |member: &&Member| !member.is_learner && server.peers.active_since(member.id).is_some();
         let voters: Vec<_> = known.membership.members().filter(is_live_voter).collect();
         self.applied.retain(|id, _| voters.iter().any(|voter| voter.id == *id));
         for &voter in &voters {
             if self.asked.insert(voter.id) {
                 let has_failed = self.applied.get(&voter.id) == Some(&None);
-                let (handles, voter) = (Arc::clone(handles), voter.clone());
+                let (server, voter) = (Arc::clone(server), voter.clone());
                 self.requests.spawn(async move {
                     sleep(if has_failed { RETRY_DELAY } else { POLL_DELAY }).await;
-                    let status = peer_status::fetch_one(&handles.raft.others(), &voter).await;
+                    let status = peer_status::fetch_one(&server, &voter).await;
                     (voter.id, status.known().and_then(|status| Some(status.applied?.0)))
                 });
             }
@@ -129,44 +109,42 @@ impl Voters {
 }
 
 /// Proposes the checkpoints that are due. Returns the leases of the next round, and the term in which they may be revoked.
-async fn take_due(handles: &Arc<Handles>) -> (Term, Vec<LeaseId>) {
+async fn take_due(server: &Arc<Server>) -> (Term, Vec<LeaseId>) {
     // A quarantined leader refuses renewals until it has handed over.
-    if !handles.raft.status.is_leader() || handles.raft.pipeline.quarantine.is_active() {
-        return (handles.raft.status.term(), Vec::new());
+    if !server.raft.status.is_leader() || server.health.quarantined.is_set() {
+        return (server.raft.status.term(), Vec::new());
     }
-    let checkpointing = Arc::clone(&handles.leases.checkpointing).lock_owned().await;
-    let authority = handles.raft.status.authority();
-    let due = authority.due_leases(&mut handles.leases.lessor(), handles.leases.now());
+    let checkpointing = Arc::clone(&server.leases.checkpointing).lock_owned().await;
+    let authority = server.raft.status.authority();
+    let due = authority.due_leases(&mut server.leases.lessor(), server.leases.now());
     if !due.checkpoints.is_empty() {
         // In a separate task, because revocations must not wait for it.
-        let handles = Arc::clone(handles);
+        let raft = server.raft.clone();
         tokio::spawn(async move {
-            checkpoint(&handles, authority.term, &due.checkpoints).await;
+            checkpoint(&raft, authority.term, &due.checkpoints).await;
             drop(checkpointing);
         });
     }
     (authority.term, due.expired)
 }
 
-async fn revoke_all(handles: &Arc<Handles>, term: Term, expired: Vec<LeaseId>) {
+async fn revoke_all(server: &Arc<Server>, term: Term, expired: Vec<LeaseId>) {
     let mut revocations = JoinSet::new();
     for id in expired {
-        let handles = Arc::clone(handles);
-        revocations.spawn(async move { revoke(&handles, term, id).await });
+        let server = Arc::clone(server);
+        revocations.spawn(async move { revoke(&server, term, id).await });
     }
     while revocations.join_next().await.is_some() {}
 }
 
-async fn revoke(handles: &Handles, term: Term, id: LeaseId) {
+async fn revoke(server: &Server, term: Term, id: LeaseId) {
     // While this revocation waited for its turn, a client may have revoked the lease and granted another with the same ID.
-    if !handles.leases.lessor().is_expired(id, handles.leases.now()) {
+    if !server.leases.lessor().is_expired(id, server.leases.now()) {
         return;
     }
     tracing::debug!(lease_id = %id, "revoking an expired lease");
-    match ops::leases::revoke_expired(&handles.raft, (&handles.leases, &handles.audit), term, id)
-        .await
-    {
-        Ok(()) => handles.raft.metrics.leases.expired.count(),
+    match ops::leases::revoke_expired(server, term, id).await {
+        Ok(()) => server.metrics.leases.expired.count(),
         Err(
             Refusal::Request(RequestError::LeaseNotFound) | Refusal::Dropped | Refusal::Stopped,
         ) => {}
@@ -177,14 +155,14 @@ async fn revoke(handles: &Handles, term: Term, id: LeaseId) {
 
 /// Proposes checkpoints of the remaining time of long leases, so that the next leader does not give them their full time
 /// again.
-async fn checkpoint(handles: &Handles, term: Term, due: &[(LeaseId, i64)]) {
+async fn checkpoint(raft: &RaftNode, term: Term, due: &[(LeaseId, i64)]) {
     for leases in due.chunks(CHECKPOINTS_PER_ENTRY) {
         let checkpoints = leases
             .iter()
             .map(|&(id, remaining_ttl)| LeaseCheckpoint { id: id.0, remaining_ttl })
             .collect();
         let op = Op::LeaseCheckpoint(LeaseCheckpointRequest { checkpoints });
-        if let Err(error) = handles.raft.propose(Proposal::of_leader(term, op)).await {
+        if let Err(error) = raft.propose(Proposal::of_leader(term, op)).await {
             // These leases get their next checkpoint after a renewal, or from the next leader.
             tracing::warn!(error = %error, "failed to checkpoint leases");
             return;

@@ -2,7 +2,7 @@
 //! promotions and leadership transfers, backups, automatic defragmentation, scrubbing, warnings about open files and old etcd releases, stalled disks and full volumes.
 //!
 //! The tasks of the automatic features only collect facts and carry out the decisions of [`automation`].
-//! Work that a client can request too is in [`crate::ops`]. Each task gets the handles that it uses, and none has the `Server`.
+//! Work that a client can request too is in [`crate::ops`]. Each task gets the `Server`.
 
 pub(crate) mod auto_defrag;
 pub(crate) mod backup;
@@ -14,7 +14,6 @@ pub(crate) mod descriptors;
 pub(crate) mod history;
 pub(crate) mod lease_expiry;
 pub(crate) mod old_patch_versions;
-mod peer_versions;
 pub(crate) mod pre_3_5_members;
 pub(crate) mod repair;
 pub(crate) mod scrub;

@@ -3,22 +3,23 @@
 //! Every member asks, since the leader may be the old one. A member that does not answer is asked again later.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use machine::Version;
 
-use super::peer_versions;
-use crate::state::Others;
+use crate::ops::peer_status;
+use crate::state::Server;
 
 /// Interval at which the members are asked for their versions, unless the membership changes earlier.
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Warns once for each member and version. Runs as long as the member.
-pub(crate) async fn watch(others: Others) {
-    let mut changes = others.cluster.changes();
+pub(crate) async fn watch(server: Arc<Server>) {
+    let mut changes = server.cluster.changes();
     let mut seen = SeenVersions::default();
     loop {
-        for (id, version, safe) in seen.update(&peer_versions::fetch(&others).await) {
+        for (id, version, safe) in seen.update(&peer_status::versions(&server).await) {
             tracing::warn!(
                 remote_member_id = format!("{id:x}"),
                 remote_version = %version,
@@ -27,7 +28,7 @@ pub(crate) async fn watch(others: Others) {
                  upgrade or replace it, then compare the members with etcdctl endpoint hashkv"
             );
         }
-        // The sender lives in `others`, so this waits.
+        // The sender lives in `server`, so this waits.
         let _ = tokio::time::timeout(INTERVAL, changes.changed()).await;
     }
 }

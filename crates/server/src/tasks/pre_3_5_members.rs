@@ -14,8 +14,8 @@ use raft::NodeId;
 use tokio::time::{Instant, timeout};
 
 use super::cluster_version::UNDECIDED;
-use super::peer_versions;
-use crate::state::RaftNode;
+use crate::ops::peer_status;
+use crate::state::Server;
 
 /// Maximum time to wait for the members of a new cluster, from the moment when it has a leader.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -25,31 +25,31 @@ const RETRY: Duration = Duration::from_millis(50);
 const RESTART_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Asks the other members if necessary, and returns the result of [`may_exist`].
-pub(crate) async fn exist(raft: &RaftNode) -> bool {
-    let (own, cluster) = (raft.local.version, || raft.pipeline.cluster.get().membership.version());
+pub(crate) async fn exist(server: &Server) -> bool {
+    let (own, cluster) = (server.local.version, || server.cluster.get().membership.version());
     let versions = if !is_next_to_3_4(own) {
         Vec::new()
     } else if is_decided(cluster()) {
-        timeout(RESTART_WAIT_MAX, ask(raft)).await.unwrap_or_else(|_| vec![(0, None)])
+        timeout(RESTART_WAIT_MAX, ask(server)).await.unwrap_or_else(|_| vec![(0, None)])
     } else {
-        ask(raft).await
+        ask(server).await
     };
     may_exist(own, cluster(), &versions)
 }
 
 /// Returns the versions of the other members. In a new cluster that may have older members, waits for their responses, but at most
 /// [`WAIT_MAX`] once there is a leader.
-pub(super) async fn ask(raft: &RaftNode) -> Vec<(u64, Option<Version>)> {
+pub(super) async fn ask(server: &Server) -> Vec<(u64, Option<Version>)> {
     let mut deadline = None;
-    let mut changes = raft.pipeline.cluster.changes();
+    let mut changes = server.cluster.changes();
     loop {
-        let known = raft.pipeline.cluster.get();
-        let (own, cluster) = (raft.local.version, known.membership.version());
+        let known = server.cluster.get();
+        let (own, cluster) = (server.local.version, known.membership.version());
         // Before the first entries are applied, the members are unknown.
         let is_founded = known.membership.members().len() > 0;
-        let versions = peer_versions::fetch(&raft.others()).await;
+        let versions = peer_status::versions(server).await;
         let is_complete = is_founded && versions.iter().all(|(_, version)| version.is_some());
-        let is_late = raft.status.leader() != NodeId::NONE
+        let is_late = server.raft.status.leader() != NodeId::NONE
             && Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
         if is_complete
             || is_late

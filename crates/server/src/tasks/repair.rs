@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use automation::{MemberStatus, PeerStatus, repair};
+use automation::{PeerStatus, repair};
 use backend::{Cause, Damage, OwnFile};
 use stages::apply::Request;
 use tokio::task::spawn_blocking;
@@ -15,10 +15,8 @@ use tokio::time::sleep;
 use vfs::real::RealDir;
 
 use crate::config::Config;
-use crate::observe::metrics::Metrics;
 use crate::ops::peer_status;
-use crate::pipeline::Pipeline;
-use crate::state::{Others, RaftNode, Server, Storage};
+use crate::state::Server;
 
 /// Interval between two looks at the backend's finding.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -32,53 +30,28 @@ const REMINDER: Duration = Duration::from_secs(60);
 const NO_RESPONSE: &str = "no database has arrived yet. The leader must be a healthy member that runs retcd: start the members that are down, \
                            read the leader's log, or use `etcdctl move-leader`";
 
-/// The handles that the task uses.
-pub(crate) struct Repairer {
-    config: Arc<Config>,
-    raft: RaftNode,
-    storage: Storage,
-    others: Others,
-    metrics: Arc<Metrics>,
-    pipeline: Pipeline,
-    jobs: tokio::sync::watch::Sender<MemberStatus>,
-}
-
-impl Repairer {
-    pub(crate) fn of(server: &Server) -> Self {
-        Self {
-            config: Arc::clone(&server.config),
-            raft: server.raft.clone(),
-            storage: server.storage.clone(),
-            others: server.others(),
-            metrics: Arc::clone(&server.metrics),
-            pipeline: server.pipeline.clone(),
-            jobs: server.jobs.clone(),
-        }
-    }
-}
-
 /// Runs as long as the member.
-pub(crate) async fn run(task: Repairer) {
+pub(crate) async fn run(server: Arc<Server>) {
     let forget = async {
         loop {
             sleep(VERIFIED_TIME).await;
-            task.storage.backend.forget_verified();
+            server.storage.backend.forget_verified();
         }
     };
-    tokio::join!(forget, watch(&task));
+    tokio::join!(forget, watch(&server));
 }
 
-async fn watch(task: &Repairer) {
-    let (backend, metrics) = (&task.storage.backend, &task.metrics.scrubbing);
+async fn watch(server: &Server) {
+    let (backend, metrics) = (&server.storage.backend, &server.metrics.scrubbing);
     let (mut repairs, mut next_repair) = (0, Instant::now());
     loop {
         let generation = backend.generation();
-        metrics.database.is_damaged.set(task.storage.has_wrong_checksum().into());
+        server.health.damaged_database.set(server.storage.has_wrong_checksum());
         let Some(damage) = backend.damage() else {
             sleep(INTERVAL).await;
             continue;
         };
-        task.pipeline.node.send_all([Request::CheckDamage.into()]);
+        server.pipeline.node.send_all([Request::CheckDamage.into()]);
         tracing::error!(evidence = damage.evidence, "the database is damaged");
         // Not after the next round: a silent member delays that, and the leader would send the database again.
         let replaced = async {
@@ -89,26 +62,26 @@ async fn watch(task: &Repairer) {
         tokio::select! {
             biased;
             () = replaced => {}
-            () = follow_up(task, &damage, next_repair) => {}
+            () = follow_up(server, &damage, next_repair) => {}
         }
-        task.jobs.send_modify(|jobs| jobs.wants_repair = false);
-        task.pipeline.node.send_all([Request::AllDamaged(false).into()]);
+        server.jobs.send_modify(|jobs| jobs.wants_repair = false);
+        server.pipeline.node.send_all([Request::AllDamaged(false).into()]);
         if damage.cause == Cause::Majority {
-            metrics.hash.is_damaged.set(0);
+            server.health.mismatch.set(false);
         }
         metrics.repairs.count();
         repairs += 1;
-        next_repair = Instant::now() + repair::backoff(repairs, task.config.election);
+        next_repair = Instant::now() + repair::backoff(repairs, server.config.election);
         tracing::warn!(
-            damaged_file = %task.config.member_dir().join(OwnFile::DamagedDatabase.name()).display(),
+            damaged_file = %server.config.member_dir().join(OwnFile::DamagedDatabase.name()).display(),
             "auto-repair: replaced the database; check the disk, and delete any damaged file"
         );
     }
 }
 
 /// Runs until it is dropped. It asks for no database before `next_repair`.
-async fn follow_up(task: &Repairer, damage: &Damage, next_repair: Instant) {
-    let config = &task.config;
+async fn follow_up(server: &Server, damage: &Damage, next_repair: Instant) {
+    let config = &server.config;
     let auto_repair =
         config.auto_repair.then_some(true).or((!config.repairs_on_checksum).then_some(false));
     // Even without a request: the leader also sends a database to a member that lags behind.
@@ -118,43 +91,44 @@ async fn follow_up(task: &Repairer, damage: &Damage, next_repair: Instant) {
     }
     let mut logged: Option<(Instant, (bool, bool))> = None;
     loop {
-        let has_leader = task.raft.status.leader() != raft::NodeId::NONE;
-        let (statuses, known) = (peer_status::fetch(&task.others).await, task.others.cluster.get());
-        let is_voter =
-            |id: u64| known.membership.member(id).is_some_and(|member| !member.is_learner);
-        let voters: Vec<_> =
-            statuses.iter().filter(|(id, _)| is_voter(*id)).map(|(_, status)| status).collect();
+        let has_leader = server.raft.status.leader() != raft::NodeId::NONE;
+        let (statuses, known) = (peer_status::fetch(server).await, server.cluster.get());
+        let voters: Vec<_> = statuses
+            .iter()
+            .filter(|(id, _)| known.is_voter(*id))
+            .map(|(_, status)| status)
+            .collect();
         // Until then, the members may be those of an early entry.
         let is_current = has_leader && !voters.is_empty();
         let are_all_damaged = repair::are_all_damaged(voters);
         if let Some(are_all_damaged) = are_all_damaged.filter(|are_all| is_current || !are_all) {
-            task.pipeline.node.send_all([Request::AllDamaged(are_all_damaged).into()]);
+            server.pipeline.node.send_all([Request::AllDamaged(are_all_damaged).into()]);
         }
         sleep(INTERVAL).await;
         let (is_quarantined, has_asked) =
-            (task.pipeline.quarantine.is_active(), task.jobs.borrow().wants_repair);
+            (server.health.quarantined.is_set(), server.jobs.borrow().wants_repair);
         let objection = repair::objection(damage.cause, auto_repair, Instant::now() < next_repair);
         // A transfer that has begun takes space itself.
         let obstacle = objection
             .map(str::to_owned)
-            .or_else(|| lack_of_space(task, &statuses).filter(|_| !has_asked));
+            .or_else(|| lack_of_space(server, &statuses).filter(|_| !has_asked));
         // Before it has a leader, the member may not know all voters.
         let asks = is_quarantined
             && obstacle.is_none()
             && (has_asked || (has_leader && statuses.iter().any(|(_, status)| is_source(status))));
         if asks != has_asked {
-            task.jobs.send_modify(|jobs| (jobs.wants_repair, jobs.keeps_log) = (asks, true));
+            server.jobs.send_modify(|jobs| (jobs.wants_repair, jobs.keeps_log) = (asks, true));
         }
         let state = (is_quarantined, is_quarantined && obstacle.is_some());
         let is_due = logged.is_none_or(|(at, last)| at.elapsed() >= REMINDER || last != state);
         // A member also serves just before its quarantine, and just after its repair.
         if is_due
             && (is_quarantined || are_all_damaged != Some(false))
-            && task.storage.backend.damage().is_some()
+            && server.storage.backend.damage().is_some()
         {
             logged = Some((Instant::now(), state));
             report(
-                task,
+                server,
                 damage.cause,
                 is_quarantined.then(|| obstacle.as_deref().unwrap_or(NO_RESPONSE)),
             );
@@ -170,10 +144,10 @@ fn is_source(status: &PeerStatus) -> bool {
 }
 
 /// Says how much space the largest database of another member needs, if the volume has less.
-fn lack_of_space(task: &Repairer, statuses: &[(u64, PeerStatus)]) -> Option<String> {
+fn lack_of_space(server: &Server, statuses: &[(u64, PeerStatus)]) -> Option<String> {
     let copy_bytes =
         statuses.iter().filter_map(|(_, status)| Some(status.known()?.db_bytes)).max()?;
-    task.storage.volumes.space().check_copy(copy_bytes).err().map(|error| error.to_string())
+    server.storage.volumes.space().check_copy(copy_bytes).err().map(|error| error.to_string())
 }
 
 /// Gives the database a second name, so that it outlives the repair.
@@ -189,8 +163,8 @@ fn keep_damaged_file(config: &Config) -> io::Result<()> {
 }
 
 /// Logs the member's state. `waiting` is the reason why it is still quarantined.
-fn report(task: &Repairer, cause: Cause, waiting: Option<&str>) {
-    let accept = backend::accept_advice(&task.config.member_dir().join("snap"));
+fn report(server: &Server, cause: Cause, waiting: Option<&str>) {
+    let accept = backend::accept_advice(&server.config.member_dir().join("snap"));
     let Some(reason) = waiting else {
         return tracing::error!(
             advice = format!(
@@ -203,7 +177,7 @@ fn report(task: &Repairer, cause: Cause, waiting: Option<&str>) {
     };
     let advice = format!(
         "{} {accept}. If another damaged member still serves, accept its data instead: it has applied more writes",
-        replacement_steps(&task.config, task.others.local.member_id)
+        replacement_steps(&server.config, server.local.member_id)
     );
     match cause {
         Cause::Checksum => {

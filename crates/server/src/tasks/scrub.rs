@@ -22,66 +22,41 @@ use backend::{Cause, Damage};
 use stages::apply::Request;
 use tokio::time::{Instant, sleep};
 
-use crate::config::Config;
-use crate::observe::metrics::Metrics;
-use crate::pipeline::Pipeline;
-use crate::state::{Others, RaftNode, Server, Storage};
+use crate::state::Server;
 use mismatch::Mismatch;
 
-/// The handles that the task uses.
-pub(crate) struct Scrubber {
-    config: Arc<Config>,
-    raft: RaftNode,
-    storage: Storage,
-    others: Others,
-    metrics: Arc<Metrics>,
-    pipeline: Pipeline,
-}
-
-impl Scrubber {
-    pub(crate) fn of(server: &Server) -> Self {
-        Self {
-            config: Arc::clone(&server.config),
-            raft: server.raft.clone(),
-            storage: server.storage.clone(),
-            others: server.others(),
-            metrics: Arc::clone(&server.metrics),
-            pipeline: server.pipeline.clone(),
-        }
-    }
-}
-
 /// Scrubs until the member stops. `wal` is `None` if scrubbing is off.
-pub(crate) async fn run(task: Scrubber, wal: Option<wal::Scrubber>) {
-    let (Some(interval), Some(wal)) = (task.config.scrub_interval, wal) else { return };
+pub(crate) async fn run(server: Arc<Server>, wal: Option<wal::Scrubber>) {
+    let (Some(interval), Some(wal)) = (server.config.scrub_interval, wal) else { return };
     tracing::info!(interval = gotext::format_duration(interval), "enabled scrubbing");
     // Members that start together should not all read their disks at once.
     let delay = interval.min(SOON).mul_f64(rand::random_range(0.5..1.0));
     let files = async {
         sleep(delay).await;
-        files::watch(&task, &wal, interval).await
+        files::watch(&server, &wal, interval).await
     };
     // Side by side, because reading the files can take hours.
     tokio::select! {
-        never = compare(&task, interval, delay) => match never {},
+        never = compare(&server, interval, delay) => match never {},
         never = files => match never {},
     }
 }
 
 /// Compares once per interval. After a mismatch, a failure or the installation of a copy, it compares again soon.
-async fn compare(task: &Scrubber, interval: Duration, delay: Duration) -> Infallible {
-    let (backend, mut mismatch) = (&task.storage.backend, Mismatch::load(task));
+async fn compare(server: &Server, interval: Duration, delay: Duration) -> Infallible {
+    let (backend, mut mismatch) = (&server.storage.backend, Mismatch::load(server));
     sleep(delay).await;
     loop {
         let (generation, mut pause) = (backend.generation(), interval.min(SOON));
-        if hashes::is_only_voter(task) {
+        if server.other_members().iter().all(|member| member.is_learner) {
             mismatch.voters.clear();
-            task.metrics.scrubbing.hash.is_damaged.set(0);
-        } else if backend.damage().is_none() && compare_once(task, generation, &mut mismatch).await
+            server.health.mismatch.set(false);
+        } else if backend.damage().is_none()
+            && compare_once(server, generation, &mut mismatch).await
         {
             pause = interval;
         }
-        mismatch.save(task).await;
+        mismatch.save(server).await;
         let compared = Instant::now();
         while let Some(left) = pause.checked_sub(compared.elapsed())
             && backend.generation() == generation
@@ -92,12 +67,12 @@ async fn compare(task: &Scrubber, interval: Duration, delay: Duration) -> Infall
 }
 
 /// Returns whether all hashes were equal.
-async fn compare_once(task: &Scrubber, generation: u64, mismatch: &mut Mismatch) -> bool {
+async fn compare_once(server: &Server, generation: u64, mismatch: &mut Mismatch) -> bool {
     let mut comparison = Comparison::default();
     let (verdict, round) = loop {
-        let round = hashes::round(task, generation).await;
+        let round = hashes::round(server, generation).await;
         match comparison.add(round.as_ref().map_err(String::as_str)) {
-            None => sleep(task.config.election).await,
+            None => sleep(server.config.election).await,
             Some(Ok(verdict)) => break (verdict, round),
             Some(Err(reason)) => {
                 tracing::info!(reason, "scrubbing could not compare hashes; it is repeated later");
@@ -114,12 +89,13 @@ async fn compare_once(task: &Scrubber, generation: u64, mismatch: &mut Mismatch)
         Verdict::Equal | Verdict::Differ(_) | Verdict::Outvoted(_) => verdict,
     };
     if verdict == Verdict::Equal
-        && task.storage.backend.is_unconfirmed()
+        && server.storage.backend.is_unconfirmed()
         && round.is_ok_and(|round| round.is_unanimous())
     {
-        task.pipeline.node.send_all([Request::ConfirmDatabase(generation).into()]);
+        server.pipeline.node.send_all([Request::ConfirmDatabase(generation).into()]);
     }
-    task.metrics.scrubbing.hash.complete(verdict != Verdict::Equal);
+    server.health.mismatch.set(verdict != Verdict::Equal);
+    server.metrics.scrubbing.hash.complete();
     match &verdict {
         Verdict::Equal => tracing::info!(check = "hash", revision, "scrubbing found no damage"),
         Verdict::Differ(ids) => tracing::error!(
@@ -131,7 +107,8 @@ async fn compare_once(task: &Scrubber, generation: u64, mismatch: &mut Mismatch)
         Verdict::Outvoted(ids) => {
             let evidence =
                 format!("at revision {revision}, the members {} agree on other data", names(ids));
-            task.storage
+            server
+                .storage
                 .backend
                 .mark_damaged(generation, &Damage { cause: Cause::Majority, evidence });
         }

@@ -15,7 +15,7 @@ use stages::apply::Request;
 use tokio::task::JoinSet;
 
 use crate::ops::{alarms, peer_status};
-use crate::state::{RaftNode, Server, StatusReporter};
+use crate::state::Server;
 
 /// Time for which a member with a full volume has no raft connections, before it reconnects briefly.
 const DISCONNECTED_TIME: Duration = Duration::from_secs(15);
@@ -23,116 +23,88 @@ const DISCONNECTED_TIME: Duration = Duration::from_secs(15);
 /// Length of that connection. It is too short to count as healthy for a membership change, which takes five seconds.
 const RECONNECTED_TIME: Duration = Duration::from_secs(2);
 
-/// The parts of the member that the task uses.
-pub(crate) struct Handles {
-    raft: RaftNode,
-    reporter: StatusReporter,
-    is_withdrawn: tokio::sync::watch::Sender<bool>,
-    refuses_clients: tokio::sync::watch::Sender<bool>,
-}
-
-impl Handles {
-    pub(crate) fn of(server: &Server) -> Arc<Self> {
-        Arc::new(Self {
-            raft: server.raft.clone(),
-            reporter: StatusReporter::of(server),
-            is_withdrawn: server.is_withdrawn.clone(),
-            refuses_clients: server.refuses_clients.clone(),
-        })
-    }
-}
-
 /// Runs as long as the member.
-pub(crate) async fn run(handles: Arc<Handles>) {
-    tokio::join!(react(Arc::clone(&handles)), disconnect_while_withdrawn(&handles));
+pub(crate) async fn run(server: Arc<Server>) {
+    tokio::join!(react(Arc::clone(&server)), disconnect_while_withdrawn(&server));
 }
 
-async fn react(handles: Arc<Handles>) {
-    let mut changes = handles.raft.status.space();
+async fn react(server: Arc<Server>) {
+    let mut changes = server.health.space.subscribe();
     let (mut handover, epoch, election) =
-        (Handover::default(), Instant::now(), handles.raft.config.election);
+        (Handover::default(), Instant::now(), server.config.election);
     // Clearing waits for a quorum, which must not delay the next round.
     let mut clearing = JoinSet::new();
     // So does the read that shows that the member has caught up.
     let mut catching_up = JoinSet::new();
     loop {
         let own = changes.borrow_and_update().clone();
-        if !own.is_short && own.alarms.is_empty() && !*handles.refuses_clients.borrow() {
-            // Fails only if the sender is dropped, but `handles` owns it.
+        if !own.is_short && own.alarms.is_empty() && !server.health.refuses_clients.is_set() {
+            // Fails only if the sender is dropped, but `server` owns it.
             let _ = changes.changed().await;
             continue;
         }
-        let facts = collect_facts(&handles).await;
+        let facts = collect_facts(&server).await;
         let is_withdrawn = facts.must_refuse_clients();
-        handles
-            .is_withdrawn
-            .send_if_modified(|was| std::mem::replace(was, is_withdrawn) != is_withdrawn);
+        server.health.withdrawn.set(is_withdrawn);
         if is_withdrawn {
             catching_up = JoinSet::new();
-            refuse_clients(&handles, true);
-        } else if *handles.refuses_clients.borrow() && catching_up.is_empty() {
-            let handles = Arc::clone(&handles);
-            catching_up.spawn(async move { handles.raft.linearizable().await.is_ok() });
+            refuse_clients(&server, true);
+        } else if server.health.refuses_clients.is_set() && catching_up.is_empty() {
+            let server = Arc::clone(&server);
+            catching_up.spawn(async move { server.raft.linearizable().await.is_ok() });
         }
         clearing.try_join_next();
         if facts.must_raise_alarm() {
             tracing::warn!(
                 "no majority of the voters has enough disk space; raising the NOSPACE alarm. It ends by itself when space returns"
             );
-            handles.raft.pipeline.node.send_all([Request::RaiseSpaceAlarm.into()]);
+            server.pipeline.node.send_all([Request::RaiseSpaceAlarm.into()]);
         } else if let Some(to) = handover.decide(&facts, election, epoch.elapsed()) {
             tracing::warn!(member_id = %NodeId(to), "transferring leadership, because the volume is nearly full");
-            handles
-                .raft
-                .pipeline
-                .node
-                .send_all([replica::Input::TransferLeader(NodeId(to)).into()]);
+            server.pipeline.node.send_all([replica::Input::TransferLeader(NodeId(to)).into()]);
         } else if facts.must_clear_alarms() && clearing.is_empty() {
-            clearing.spawn(clear_alarms(Arc::clone(&handles), own.alarms));
+            clearing.spawn(clear_alarms(Arc::clone(&server), own.alarms));
         }
         tokio::select! {
             _ = tokio::time::timeout(election / 2, changes.changed()) => {}
-            Some(Ok(true)) = catching_up.join_next() => refuse_clients(&handles, false),
+            Some(Ok(true)) = catching_up.join_next() => refuse_clients(&server, false),
         }
     }
 }
 
 /// Asks the other voters. A silent one does not delay an alarm that the others justify.
-async fn collect_facts(handles: &Arc<Handles>) -> Facts {
-    let (known, commit) = (handles.raft.pipeline.cluster.get(), handles.raft.status.commit().0);
+async fn collect_facts(server: &Arc<Server>) -> Facts {
+    let (known, commit) = (server.cluster.get(), server.raft.status.commit().0);
     let (mut facts, mut requests) = (Facts::default(), JoinSet::new());
     for member in known.membership.members().filter(|member| !member.is_learner) {
-        if member.id == handles.raft.local.member_id {
+        if member.id == server.local.member_id {
             facts.is_voter = true;
             continue;
         }
-        let corrupt = AlarmMember { member_id: member.id, alarm: AlarmType::Corrupt.into() };
-        let (at, handles, member) = (facts.voters.len(), Arc::clone(handles), member.clone());
+        let (at, server, member) = (facts.voters.len(), Arc::clone(server), member.clone());
         facts.voters.push(Candidate {
             id: member.id,
             has_started: !member.name.is_empty(),
             is_connected: false,
             lag: u64::MAX,
-            has_corrupt_alarm: known.alarms.list(corrupt.alarm).contains(&corrupt),
+            has_corrupt_alarm: known.has_alarm(member.id, AlarmType::Corrupt),
             status: PeerStatus::Unreachable,
         });
-        requests.spawn(async move {
-            (at, peer_status::fetch_one(&handles.raft.others(), &member).await)
-        });
+        requests.spawn(async move { (at, peer_status::fetch_one(&server, &member).await) });
     }
     loop {
-        facts.own = handles.reporter.status();
-        facts.write_waits = handles.raft.status.space().borrow().write_waits();
-        facts.has_alarm = handles.raft.pipeline.cluster.get().alarms.stands(AlarmType::Nospace);
+        facts.own = server.status();
+        facts.write_waits = server.health.space.borrow().write_waits();
+        facts.has_alarm = server.cluster.get().alarms.stands(AlarmType::Nospace);
         if facts.must_raise_alarm() {
             return facts;
         }
         let Some(Ok((at, status))) = requests.join_next().await else { break };
         facts.voters[at].status = status;
     }
-    facts.is_leader = handles.raft.status.is_leader() && !facts.own.is_stopping;
+    facts.is_leader = server.raft.status.is_leader() && !facts.own.is_stopping;
     if facts.is_leader && facts.own.is_short_of_space {
-        for follower in handles.raft.followers().await.unwrap_or_default() {
+        for follower in server.raft.followers().await.unwrap_or_default() {
             if let Some(voter) = facts.voters.iter_mut().find(|voter| voter.id == follower.id.0) {
                 voter.is_connected = facts.own.connected_members.contains(&voter.id);
                 voter.lag = commit.saturating_sub(follower.match_index.0);
@@ -143,17 +115,17 @@ async fn collect_facts(handles: &Arc<Handles>) -> Facts {
 }
 
 /// Clears the alarms of these members, unless one has got another cause meanwhile.
-async fn clear_alarms(handles: Arc<Handles>, members: Vec<u64>) {
+async fn clear_alarms(server: Arc<Server>, members: Vec<u64>) {
     for member_id in members {
         // This member may not have applied the entry that cleared the alarm, or raised it again.
-        if handles.raft.linearizable().await.is_err()
-            || !handles.raft.status.space().borrow().alarms.contains(&member_id)
+        if server.raft.linearizable().await.is_err()
+            || !server.health.space.borrow().alarms.contains(&member_id)
         {
             continue;
         }
         let alarm = AlarmMember { member_id, alarm: AlarmType::Nospace.into() };
         let member_id = NodeId(member_id);
-        match alarms::clear(&handles.raft, alarm).await {
+        match alarms::clear(&server.raft, alarm).await {
             Ok(()) => {
                 tracing::info!(%member_id, "cleared the NOSPACE alarm: a majority of the voters has enough disk space again");
             }
@@ -166,19 +138,18 @@ async fn clear_alarms(handles: Arc<Handles>, members: Vec<u64>) {
 
 /// Closes the raft connections while the member is withdrawn. It reconnects briefly from time to time, because only the cluster can bring
 /// a snapshot that fits now, a compaction that lets its commit fit, or the news of its removal. A snapshot that has begun goes on afterwards.
-async fn disconnect_while_withdrawn(handles: &Handles) {
+async fn disconnect_while_withdrawn(server: &Server) {
     let set_disconnected = |is_disconnected| {
-        if let Some(transport) = handles.raft.pipeline.peers.transport() {
+        if let Some(transport) = server.peers.transport() {
             transport.set_disconnected(is_disconnected);
         }
     };
-    let mut withdrawn = handles.is_withdrawn.subscribe();
-    // The waits fail only if their sender is dropped, but `handles` owns it.
     loop {
-        let _ = withdrawn.wait_for(|is_withdrawn| *is_withdrawn).await;
+        server.health.withdrawn.wait_for(true).await;
         let alternate = async {
             // From the stall on, raft asks for pre-votes, so the member does not return with a higher term.
-            let _ = handles.raft.status.stalls().wait_for(Option::is_some).await;
+            // The wait fails only if the sender is dropped, but `server` owns it.
+            let _ = server.health.stall.subscribe().wait_for(Option::is_some).await;
             loop {
                 set_disconnected(true);
                 tokio::time::sleep(DISCONNECTED_TIME).await;
@@ -187,14 +158,14 @@ async fn disconnect_while_withdrawn(handles: &Handles) {
             }
         };
         tokio::select! {
-            _ = withdrawn.wait_for(|is_withdrawn| !*is_withdrawn) => set_disconnected(false),
+            () = server.health.withdrawn.wait_for(false) => set_disconnected(false),
             () = alternate => {}
         }
     }
 }
 
-fn refuse_clients(handles: &Handles, refuses: bool) {
-    if !handles.refuses_clients.send_if_modified(|was| std::mem::replace(was, refuses) != refuses) {
+fn refuse_clients(server: &Server, refuses: bool) {
+    if !server.health.refuses_clients.set(refuses) {
         return;
     }
     if refuses {
@@ -244,7 +215,7 @@ mod tests {
         let server = unconnected::server(&member);
         wait_for_alarms(server, 1).await;
         assert_eq!(server.cluster.get().alarms.list(AlarmType::Nospace.into())[0].member_id, 7);
-        assert!(server.raft.status.space().borrow().alarms.is_empty());
+        assert!(server.health.space.borrow().alarms.is_empty());
         member.stop().await;
     }
 }

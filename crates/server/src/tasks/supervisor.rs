@@ -13,63 +13,51 @@ use replica::Input;
 
 use crate::ops::membership::{self, MembershipError};
 use crate::ops::{alarms, peer_status};
-use crate::state::{RaftNode, Server, StatusReporter};
-
-/// The parts of the member that the task uses.
-pub(crate) struct Handles {
-    raft: RaftNode,
-    reporter: StatusReporter,
-}
-
-impl Handles {
-    pub(crate) fn of(server: &Server) -> Arc<Self> {
-        Arc::new(Self { raft: server.raft.clone(), reporter: StatusReporter::of(server) })
-    }
-}
+use crate::state::Server;
 
 /// Runs as long as the member.
-pub(crate) async fn run(handles: Arc<Handles>) {
-    let (config, status) = (&handles.raft.config, &handles.raft.status);
+pub(crate) async fn run(server: Arc<Server>) {
+    let (config, status) = (&server.config, &server.raft.status);
     let mut supervisor = Supervisor::new(Settings {
-        member_id: handles.raft.local.member_id,
+        member_id: server.local.member_id,
         election: config.election,
         leader_priority: config.leader_priority,
         promotes_learners: config.auto_promote_learners,
     });
-    let (mut stalls, epoch) = (status.stalls(), Instant::now());
+    let (mut stalls, epoch) = (server.health.stall.subscribe(), Instant::now());
     loop {
         tokio::time::sleep(config.election / 2).await;
         let has_changed = stalls.has_changed().unwrap_or(false);
         // A leader of an earlier release does not know the shortage, and would prefer this member.
-        let is_short = status.space().borrow().is_short;
+        let is_short = server.health.space.borrow().is_short;
         let has_stalled = stalls.borrow_and_update().is_some() || has_changed || is_short;
-        let mut facts = facts(&handles, has_stalled);
+        let mut facts = facts(&server, has_stalled);
         let mut actions = supervisor.observe(&facts, epoch.elapsed());
         // The request fails only while the member stops.
         if supervisor.wants_statuses(&facts, epoch.elapsed())
-            && let Ok(followers) = handles.raft.followers().await
+            && let Ok(followers) = server.raft.followers().await
         {
             facts.match_indexes =
                 followers.iter().map(|found| (found.id.0, found.match_index.0)).collect();
-            let statuses = peer_status::fetch(&handles.raft.others()).await;
+            let statuses = peer_status::fetch(&server).await;
             if status.is_leader()
                 && status.term().0 == facts.term
-                && !handles.reporter.jobs.borrow().is_stopping
+                && !server.health.stopping.is_set()
             {
                 actions.extend(supervisor.decide(&facts, statuses, epoch.elapsed()));
             }
         }
         for action in actions {
-            carry_out(&handles, action, &mut supervisor, epoch).await;
+            carry_out(&server, action, &mut supervisor, epoch).await;
         }
     }
 }
 
-fn facts(handles: &Handles, has_stalled: bool) -> Facts {
-    let (status, known) = (&handles.raft.status, handles.raft.pipeline.cluster.get());
+fn facts(server: &Server, has_stalled: bool) -> Facts {
+    let (status, known) = (&server.raft.status, server.cluster.get());
     let alarms = known.alarms.list(AlarmType::None.into()).into_iter();
     Facts {
-        own: handles.reporter.status(),
+        own: server.status(),
         has_stalled,
         term: status.term().0,
         leader: status.leader().0,
@@ -80,17 +68,12 @@ fn facts(handles: &Handles, has_stalled: bool) -> Facts {
     }
 }
 
-async fn carry_out(
-    handles: &Arc<Handles>,
-    action: Action,
-    supervisor: &mut Supervisor,
-    epoch: Instant,
-) {
-    let tell_raft = |input: Input| handles.raft.pipeline.node.send_all([input.into()]);
+async fn carry_out(server: &Server, action: Action, supervisor: &mut Supervisor, epoch: Instant) {
+    let tell_raft = |input: Input| server.pipeline.node.send_all([input.into()]);
     match action {
         Action::Disarm(found) => {
             let (member_id, alarm) = (NodeId(found.member_id), machine::alarm_name(found.alarm));
-            match alarms::clear(&handles.raft, found).await {
+            match alarms::clear(&server.raft, found).await {
                 Ok(()) => {
                     tracing::info!(%member_id, %alarm, "cleared the alarm of a removed member")
                 }
@@ -99,25 +82,22 @@ async fn carry_out(
                 }
             }
         }
-        Action::OfferToLead(is_fit) => {
-            handles.reporter.jobs.send_modify(|jobs| jobs.is_fit_to_lead = is_fit)
-        }
+        Action::OfferToLead(is_fit) => server.jobs.send_modify(|jobs| jobs.is_fit_to_lead = is_fit),
         Action::Avoid(members) => {
             tell_raft(Input::Unfit(members.into_iter().map(NodeId).collect()))
         }
         // Listing the alarms goes through the raft log.
         Action::Probe => {
-            if let Err(error) =
-                handles.raft.propose(Op::Alarm(AlarmRequest::default()).into()).await
+            if let Err(error) = server.raft.propose(Op::Alarm(AlarmRequest::default()).into()).await
             {
                 tracing::warn!(%error, "failed to probe a learner before its promotion; will retry");
             }
         }
-        Action::Promote(id) => promote(handles, id).await,
+        Action::Promote(id) => promote(server, id).await,
         Action::Prefer(to, priority) => {
-            let (member_id, local_priority) = (NodeId(to), handles.raft.config.leader_priority);
+            let (member_id, local_priority) = (NodeId(to), server.config.leader_priority);
             tracing::info!(%member_id, priority, local_priority, "transferring leadership to a member with a higher priority");
-            if let Err(error) = handles.raft.move_leader(member_id).await {
+            if let Err(error) = server.raft.move_leader(member_id).await {
                 let pause = supervisor.transfer_failed(to, epoch.elapsed());
                 tracing::warn!(%member_id, %error, ?pause, "failed to transfer leadership to a member with a higher priority");
             }
@@ -139,10 +119,10 @@ async fn carry_out(
     }
 }
 
-async fn promote(handles: &Arc<Handles>, id: u64) {
+async fn promote(server: &Server, id: u64) {
     let member_id = NodeId(id);
-    let promotion = membership::promote_as_leader(&handles.raft, id);
-    let error = match tokio::time::timeout(handles.raft.config.request_timeout(), promotion).await {
+    let promotion = membership::promote_as_leader(server, id);
+    let error = match tokio::time::timeout(server.config.request_timeout(), promotion).await {
         Ok(Ok(_)) => return tracing::info!(%member_id, "promoted learner automatically"),
         // A client has promoted or removed the learner meanwhile, or another member leads.
         Ok(Err(

@@ -4,6 +4,7 @@
 //!
 //! Upstream: `sync` in `server/etcdserver/server.go` (3.5.36).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::etcdserverpb::Request;
@@ -11,19 +12,19 @@ use proto::etcdserverpb::internal_raft_request::Request as Op;
 
 use crate::state::v2::now;
 use crate::state::v2::users::UsersOverV3;
-use crate::state::{Proposal, RaftNode, Storage};
+use crate::state::{Proposal, RaftNode, Server, Storage};
 
 /// Interval between two requests, as in etcd.
 const EVERY: Duration = Duration::from_millis(500);
 
 /// Does the background work of the v2 API. Runs as long as the member.
-pub(crate) async fn run(raft: RaftNode, storage: Storage) {
+pub(crate) async fn run(server: Arc<Server>) {
     let copy_users = async {
-        if let Some(users) = UsersOverV3::new(&raft, &storage) {
+        if let Some(users) = UsersOverV3::new(&server.raft, &server.storage) {
             users.keep_copying().await;
         }
     };
-    tokio::join!(expire(&raft, &storage), copy_users);
+    tokio::join!(expire(&server.raft, &server.storage), copy_users);
 }
 
 /// Proposes the time whenever this member leads and v2 keys have a TTL.

@@ -23,18 +23,15 @@ async fn health_reports_not_serving_during_a_defragmentation() {
         (-1, ServingStatus::NotServing),
         (-1, ServingStatus::Serving),
     ] {
-        let before = status_of(*server.storage.defragmentations.borrow());
-        server
-            .storage
-            .defragmentations
-            .send_modify(|count| *count = count.saturating_add_signed(change));
+        let before = status_of(*server.health.not_serving.borrow());
+        server.health.not_serving.send_modify(|count| *count = count.saturating_add_signed(change));
         assert_eq!(client.check(all()).await.unwrap().into_inner().status(), expected);
         if change == 0 || before != expected {
             assert_eq!(answers.message().await.unwrap().unwrap().status(), expected);
         }
     }
     MaintenanceClient::new(routes).defragment(DefragmentRequest {}).await.unwrap();
-    assert_eq!(*server.storage.defragmentations.borrow(), 0);
+    assert_eq!(*server.health.not_serving.borrow(), 0);
     let unknown = HealthCheckRequest { service: "other".to_owned() };
     assert_eq!(client.check(unknown).await.unwrap_err().code(), tonic::Code::NotFound);
 }

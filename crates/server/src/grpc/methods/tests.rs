@@ -129,7 +129,7 @@ async fn quarantine_ends_streams_and_leaves_only_the_methods_that_report_its_sta
     use rpc::health::health_check_response::ServingStatus;
     use rpc::health::{HealthCheckRequest, health_client::HealthClient};
 
-    use crate::pipeline::quarantine::MESSAGE;
+    use crate::pipeline::health::QUARANTINED;
 
     let dir = tempfile::tempdir().unwrap();
     let (member, router) = unconnected::start(config(dir.path())).await;
@@ -142,9 +142,9 @@ async fn quarantine_ends_streams_and_leaves_only_the_methods_that_report_its_sta
     let mut statuses = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     assert_eq!(statuses.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
 
-    unconnected::server(&member).quarantine.begin();
+    unconnected::server(&member).health.quarantined.set(true);
     for end in [watch.message().await.unwrap_err(), keep_alive.message().await.unwrap_err()] {
-        assert_eq!((end.code(), end.message()), (Code::Unavailable, MESSAGE));
+        assert_eq!((end.code(), end.message()), (Code::Unavailable, QUARANTINED));
     }
     assert_eq!(statuses.message().await.unwrap().unwrap().status(), ServingStatus::NotServing);
     let checked = health.check(HealthCheckRequest::default()).await.unwrap().into_inner();
@@ -152,7 +152,7 @@ async fn quarantine_ends_streams_and_leaves_only_the_methods_that_report_its_sta
     let mut served = Vec::new();
     for method in METHODS {
         let status = refusal(router.services().unwrap(), method.path, &[], b"").await;
-        if status.is_none_or(|status| status.message() != MESSAGE) {
+        if status.is_none_or(|status| status.message() != QUARANTINED) {
             served.extend(method.path.rsplit('/').next());
         }
     }

@@ -161,10 +161,10 @@ pub(super) const HEALTH: &[Metric] = &[
     gauge(
         "retcd_disk_stalled",
         "1 if a WAL write, a database commit or apply has stopped making progress.",
-        |s| flag(s.server.raft.status.stalled().is_some()),
+        |s| flag(s.server.health.stalled().is_some()),
     ),
     gauge("retcd_disk_space_short", "1 if the member's volume is nearly full.", |s| {
-        flag(s.server.raft.status.space().borrow().is_short)
+        flag(s.server.health.space.borrow().is_short)
     }),
     counter("etcd_server_health_success", "Successful /health checks.", |s| {
         s.metrics.checks.succeeded.get()

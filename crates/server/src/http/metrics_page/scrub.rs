@@ -15,7 +15,7 @@ pub(super) const SCRUBBING: &[Metric] = &[
         &[],
         "1 if the member has stopped serving because its database is damaged.",
         |s, out| {
-            let is_active = s.server.quarantine.is_active();
+            let is_active = s.server.health.quarantined.is_set();
             if is_on(s) || is_active {
                 out.value(&[], flag(is_active));
             }
@@ -28,9 +28,9 @@ pub(super) const SCRUBBING: &[Metric] = &[
         &["check"],
         "1 if the database (also as `digest`) or the WAL is damaged, or if members had different hashes.",
         |s, out| {
-            for (name, check) in s.metrics.scrubbing.checks() {
-                if is_on(s) || check.is_damaged.get() > 0 {
-                    out.value(&[name], check.is_damaged.get() as f64);
+            for (name, is_damaged) in s.server.health.damage() {
+                if is_on(s) || is_damaged {
+                    out.value(&[name], flag(is_damaged));
                 }
             }
         },

@@ -22,14 +22,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, State};
+use axum::http::request::Parts;
 use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use peer::{CallError, MemberRow, Question, answers};
+use peer::{CallError, MemberRow, answers};
 use tonic::metadata::MetadataMap;
 
-use super::{error, list, method_not_allowed, with_cluster_id};
+use super::{error, list, method_not_allowed};
 use crate::access::Credentials;
 use crate::grpc;
 use crate::ops::membership::{self, MembershipError};
@@ -40,41 +41,33 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The body with which a member confirms that it is forwarding a promotion.
 const FORWARDED: &str = "forwarded\n";
 
-pub(super) async fn promote(
-    State(server): State<Arc<Server>>,
-    method: Method,
-    Path(id): Path<String>,
-    headers: HeaderMap,
-) -> Response {
-    if method != Method::POST {
+pub(super) async fn promote(server: &Server, head: &Parts, id: &str) -> Response {
+    if head.method != Method::POST {
         let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("POST"));
-        return with_cluster_id(&server, response);
+        return response;
     }
     let Ok(id) = id.parse::<u64>() else {
         let text = format!("member {id} not found in cluster");
-        return with_cluster_id(&server, error(StatusCode::NOT_FOUND, &text));
+        return error(StatusCode::NOT_FOUND, &text);
     };
-    if let Err(refusal) = authorize(&server, id, &headers).await {
+    if let Err(refusal) = authorize(server, id, &head.headers).await {
         tracing::warn!(member_id = format!("{id:x}"), error = %refusal, "failed to promote a member");
         let status = match refusal == auth::Error::PermissionDenied {
             true => StatusCode::FORBIDDEN,
             false => StatusCode::UNAUTHORIZED,
         };
-        return with_cluster_id(&server, error(status, &grpc::text_of(&refusal.into())));
+        return error(status, &grpc::text_of(&refusal.into()));
     }
     if !server.raft.status.is_leader() {
-        return with_cluster_id(&server, refused(MembershipError::NotLeader));
+        return refused(MembershipError::NotLeader);
     }
-    let promoted = membership::promote_as_leader(&server.raft, id);
-    let response = match tokio::time::timeout(server.config.request_timeout(), promoted).await {
-        Ok(Ok(members)) => {
-            return list(&server, members.into_iter().map(MemberRow::from).collect());
-        }
+    let promoted = membership::promote_as_leader(server, id);
+    match tokio::time::timeout(server.config.request_timeout(), promoted).await {
+        Ok(Ok(members)) => list(server, members.into_iter().map(MemberRow::from).collect()),
         Ok(Err(failed)) => refused(failed),
         Err(_) => error(StatusCode::REQUEST_TIMEOUT, "etcdserver: request timed out"),
-    };
-    with_cluster_id(&server, response)
+    }
 }
 
 /// Converts a refused promotion to the response that the forwarding member expects.
@@ -141,11 +134,11 @@ async fn may_have_forwarded(
     has_token: bool,
 ) -> Result<bool, CallError> {
     let (client, path) = (server.peers.client(), format!("/members/promote/{id}/forwarded"));
-    let response = client.call(url, Question::get(&path), ASK_TIMEOUT).await?;
+    let response = client.get(url, &path, ASK_TIMEOUT).await?;
     if response.status != StatusCode::NOT_FOUND || has_token {
         return Ok(response.status == StatusCode::OK && response.body == FORWARDED);
     }
-    let version = client.call(url, Question::get("/version"), ASK_TIMEOUT).await?;
+    let version = client.get(url, "/version", ASK_TIMEOUT).await?;
     Ok(answers::server_version(&version.body).is_some())
 }
 
@@ -185,7 +178,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let (stop, stopping) = watch::channel(false);
-        tokio::spawn(peer::serve(listener, None, routes, None, stopping));
+        tokio::spawn(peer::serve(peer::Timeouts::DEFAULT, listener, None, routes, None, stopping));
         (url, stop)
     }
 

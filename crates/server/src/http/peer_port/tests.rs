@@ -119,7 +119,7 @@ async fn peer_port_serves_grpc_only_as_etcd_3_5_without_certificates() {
 async fn quarantined_member_refuses_leases_and_hashes_to_its_peers() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-    unconnected::server(&member).quarantine.begin();
+    unconnected::server(&member).health.quarantined.set(true);
     for (method, path, status) in [
         ("POST", "/leases", 503),
         ("POST", "/retcd/leases", 503),

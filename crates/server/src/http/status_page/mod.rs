@@ -19,7 +19,6 @@ use crate::access::{Credentials, basic_login};
 use crate::driver::watching::Watching;
 use crate::observe::audit::Class;
 use crate::ops::{facts, usage};
-use crate::pipeline::quarantine;
 use crate::state::Server;
 use crate::state::inspection::Grouping;
 
@@ -37,13 +36,17 @@ pub(super) async fn answer(
     watching: &Arc<Watching>,
     name: &str,
     head: &Parts,
+    refusal: Option<&str>,
 ) -> Response {
     if head.method != Method::GET {
         return method_not_allowed();
     }
-    let mut response = match authorize(server, head).await {
-        Some(refusal) => refusal,
-        None => file(server, watching, name).await,
+    let mut response = if let Some(refusal) = refusal {
+        error(StatusCode::SERVICE_UNAVAILABLE, refusal)
+    } else if let Some(refusal) = authorize(server, head).await {
+        refusal
+    } else {
+        file(server, watching, name).await
     };
     response.headers_mut().extend([
         (header::CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY)),
@@ -55,10 +58,6 @@ pub(super) async fn answer(
 
 /// Returns the refusal for a caller that is not root.
 async fn authorize(server: &Server, head: &Parts) -> Option<Response> {
-    // Such a member misses all changes of users and roles, and even that authentication was enabled.
-    if server.quarantine.is_active() {
-        return Some(error(StatusCode::SERVICE_UNAVAILABLE, quarantine::MESSAGE));
-    }
     let credentials =
         Credentials::of(&MetadataMap::from_headers(head.headers.clone()), &head.extensions);
     let refused = server.access.require_operator(&head.headers, &credentials).await.err()?;
@@ -109,7 +108,7 @@ async fn status(
         "diagnosis": diagnose(&cluster),
         "members": cluster.members,
         "usage": usage,
-        "history": server.history.points(&facts::sample(&server.raft, &server.traffic, &server.storage)),
+        "history": server.history.points(&facts::sample(server)),
     }))
 }
 

@@ -42,14 +42,12 @@ use super::audit::Audited;
 use super::{error, not_found};
 use crate::grpc;
 use crate::observe::audit::Class;
-use crate::pipeline::quarantine;
 use crate::state::Server;
 use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
 use body::BodyError;
 pub(super) use over_v3::OverV3;
 
-const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 const INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
@@ -116,6 +114,7 @@ pub(super) async fn answer(
     over_v3: Option<&OverV3>,
     path: &str,
     request: Request,
+    refusal: Option<&str>,
 ) -> Response {
     let class = if keys::is_read(request.method()) { Class::Read } else { Class::Write };
     let key = path.strip_prefix("/v2/keys");
@@ -124,7 +123,12 @@ pub(super) async fn answer(
     if let Some(key) = key {
         audited.details().key_range(key.as_bytes(), b"");
     }
-    let response = route(Api { server, v2, over_v3, audited: &audited }, path, request).await;
+    let response = match refusal {
+        Some(text) => {
+            Failure::Message(StatusCode::SERVICE_UNAVAILABLE, text.to_owned()).into_response()
+        }
+        None => route(Api { server, v2, over_v3, audited: &audited }, path, request).await,
+    };
     if let Some(index) = response.headers().get(INDEX).and_then(|index| index.to_str().ok()) {
         audited.details().plain("v2_index", index);
     }
@@ -132,14 +136,10 @@ pub(super) async fn answer(
 }
 
 async fn route(api: Api<'_>, path: &str, request: Request) -> Response {
-    let server = api.server;
     let under = |prefix: &str| {
         path.strip_prefix(prefix).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     };
-    if server.quarantine.is_active() && under("/v2/stats").is_none() {
-        Failure::Message(StatusCode::SERVICE_UNAVAILABLE, quarantine::MESSAGE.to_owned())
-            .into_response()
-    } else if let Some(key) = under("/v2/keys") {
+    if let Some(key) = under("/v2/keys") {
         keys::answer(api, key, request).await
     } else if let Some(rest) = under("/v2/members") {
         members::answer(api, rest, request).await
@@ -174,10 +174,8 @@ impl Api<'_> {
         body::read(request.into_body(), &self.server.memory.requests).await
     }
 
-    fn with_cluster_id(self, mut response: Response) -> Response {
-        let id = format!("{:x}", self.server.local.cluster_id);
-        response.headers_mut().extend(HeaderValue::try_from(id).map(|id| (CLUSTER_ID, id)));
-        response
+    fn with_cluster_id(self, response: Response) -> Response {
+        (peer::cluster_header(self.server.local.cluster_id), response).into_response()
     }
 
     /// Adds the index of the store, and the index and the term of raft.

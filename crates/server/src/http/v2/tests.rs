@@ -495,7 +495,7 @@ async fn quarantine_ends_v2_watches_and_refuses_keys_and_users() {
     let request = http::Request::get("/v2/keys/a?wait=true").body(Body::empty()).unwrap();
     let watch = routes.clone().call(request).await.unwrap();
     assert_eq!(watch.status(), 200);
-    unconnected::server(&member).quarantine.begin();
+    unconnected::server(&member).health.quarantined.set(true);
     assert!(Body::new(watch.into_body()).collect().await.unwrap().to_bytes().is_empty());
     let requests = [
         ("GET", "/keys/a", "", "", 503),

@@ -61,7 +61,7 @@ pub(super) fn respond<E: Borrow<Event>>(
     index: u64,
     events: impl Stream<Item = E> + Send + 'static,
 ) -> Response {
-    let lines = events.take_until(api.server.quarantine.begun()).map(|event| {
+    let lines = events.take_until(api.server.health.quarantined.wait_for(true)).map(|event| {
         let line = to_go_json(&event.borrow().below(KEYS)) + "\n";
         Ok::<_, Infallible>(Bytes::from(line))
     });

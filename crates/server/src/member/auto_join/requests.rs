@@ -9,13 +9,12 @@ use automation::join::{Cluster, Peer, Reply, Wait};
 use axum::http::StatusCode;
 use client::Client;
 use machine::Member;
-use peer::{Answer, Dialler, MemberRow, PeerClient, Question, answers};
+use peer::{Answer, Dialler, MemberRow, PeerClient, answers};
 use proto::etcdserverpb::{AuthStatusRequest, MemberAddRequest};
 use rpc::errors::Error as Etcd;
 use tokio::task::JoinSet;
 
 use crate::config::{AutoJoin, Config, JoinPassword, Url};
-use crate::member::waiting::id_header;
 use crate::ops::peer_status;
 
 /// The connections to the other members.
@@ -61,7 +60,7 @@ impl<'a> Requests<'a> {
                 let mut reply = Reply::Silent("no peer URL".to_owned());
                 let mut status = None;
                 for url in &urls {
-                    reply = match client.call(url, Question::get("/members"), limit).await {
+                    reply = match client.get(url, "/members", limit).await {
                         Ok(response) => read_reply(&response),
                         Err(error) => Reply::Silent(error.to_string()),
                     };
@@ -250,7 +249,7 @@ async fn read_password(path: &Path) -> Result<String, Wait> {
 
 fn read_reply(response: &Answer) -> Reply {
     let running = || {
-        let cluster_id = id_header(&response.headers, "x-etcd-cluster-id")?;
+        let cluster_id = response.cluster_id()?;
         let rows = answers::members(&response.body).ok()?;
         Some(Reply::Running { cluster_id, members: rows.into_iter().map(Member::from).collect() })
     };

@@ -82,7 +82,7 @@ async fn commits_continue_during_the_copy_and_a_compaction_waits_for_it() {
     let server = Arc::clone(&member.server);
     fill(&server, |_| "key".to_owned()).await;
     let Gate { reached, open, events, .. } = Gate::new(&disk);
-    let defragmentation = defrag::rewrite(&server.raft);
+    let defragmentation = defrag::rewrite(&server);
     reached.notified().await;
     let revision = compact(&server).await;
     let (reply, committed) = oneshot::channel();
@@ -95,7 +95,7 @@ async fn commits_continue_during_the_copy_and_a_compaction_waits_for_it() {
     assert_eq!(events.lock().unwrap().first(), Some(&"commit"));
 
     // The compaction continues, and the next defragmentation waits for it.
-    defrag::rewrite(&server.raft).await.unwrap();
+    defrag::rewrite(&server).await.unwrap();
     assert_eq!(*server.storage.compacted.borrow(), revision);
     assert!(server.storage.backend.size().total_bytes < 2 * VALUE_BYTES as u64);
     member.stop().await;
@@ -134,7 +134,7 @@ async fn shutdown_cancels_the_copy_and_removes_it() {
     let server = Arc::clone(&member.server);
     fill(&server, |index| format!("key{index}")).await;
     let Gate { reached, open, events, .. } = Gate::new(&disk);
-    let defragmentation = defrag::rewrite(&server.raft);
+    let defragmentation = defrag::rewrite(&server);
     reached.notified().await;
     server.pipeline.node.send_all([Work::Node(stages::node::Input::Stop)]);
     drop(open);

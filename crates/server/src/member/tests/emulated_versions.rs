@@ -52,7 +52,7 @@ async fn emulated_version_stays_until_the_operator_changes_it() {
     ] {
         let (member, _) = start(config_of(dir.path(), asked)).await;
         // The leader does this every few seconds.
-        cluster_version::update(&member.server.raft).await;
+        cluster_version::update(&member.server).await;
         assert_eq!(cluster_version(&member), cluster, "asked for {asked:?}");
         assert_eq!(member.server.local.version.to_string(), own, "asked for {asked:?}");
         let storage = (own != "3.5.37").then_some(cluster);
@@ -89,15 +89,15 @@ async fn downgrade_lowers_cluster_version_then_storage_then_member() {
         let answer = downgrade(&routes, action, to).await;
         assert_eq!(answer, expected.map(str::to_owned).map_err(str::to_owned), "{action:?} {to}");
     }
-    cluster_version::update(&member.server.raft).await;
+    cluster_version::update(&member.server).await;
     assert_eq!(cluster_version(&member), "3.5.0");
     until("rows of 3.5", || {
         meta::storage_version(&member.server.storage.backend.view()).unwrap().is_none()
     })
     .await;
-    cluster_version::update(&member.server.raft).await;
+    cluster_version::update(&member.server).await;
     assert_eq!(cluster_version(&member), "3.5.0", "it does not rise while the downgrade lasts");
-    cluster_version::end_downgrade(&member.server.raft).await;
+    cluster_version::end_downgrade(&member.server).await;
     assert!(member.server.cluster.get().membership.downgrade().enabled, "this member is still 3.6");
     // The routes keep the database open.
     drop(routes);
@@ -105,7 +105,7 @@ async fn downgrade_lowers_cluster_version_then_storage_then_member() {
 
     let (member, routes) = start(config_of(dir.path(), "")).await;
     assert_eq!(member.server.local.version, Version::EMULATED[0]);
-    cluster_version::end_downgrade(&member.server.raft).await;
+    cluster_version::end_downgrade(&member.server).await;
     assert!(!member.server.cluster.get().membership.downgrade().enabled);
     let answer = downgrade(&routes, Cancel, "").await;
     let none = "FailedPrecondition etcdserver: no inflight downgrade job";

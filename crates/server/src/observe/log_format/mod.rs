@@ -110,6 +110,12 @@ pub(crate) fn start(config: &Config, version: Version, has_begun: bool) {
         Some(bytes) => i64::try_from(bytes).unwrap_or(i64::MAX),
         None => config.quota_backend_bytes,
     };
+    let wal_dir = config.wal_dir.as_ref().map(|path| path.display().to_string());
+    let dedicated = config.has_dedicated_wal_dir().then(|| config.wal_path());
+    let state = match config.initial_cluster_state {
+        ClusterState::New => "new",
+        ClusterState::Existing => "existing",
+    };
     let mut fields: Vec<(&str, Value)> = vec![
         ("etcd-version", version.to_string().into()),
         ("git-sha", crate::version::commit().into()),
@@ -122,24 +128,8 @@ pub(crate) fn start(config: &Config, version: Version, has_begun: bool) {
         ("member-initialized", has_begun.into()),
         ("name", config.name.clone().into()),
         ("data-dir", config.data_dir.display().to_string().into()),
-        (
-            "wal-dir",
-            config
-                .wal_dir
-                .as_ref()
-                .map(|path| path.display().to_string())
-                .unwrap_or_default()
-                .into(),
-        ),
-        (
-            "wal-dir-dedicated",
-            if config.has_dedicated_wal_dir() {
-                config.wal_path().display().to_string()
-            } else {
-                String::new()
-            }
-            .into(),
-        ),
+        ("wal-dir", wal_dir.unwrap_or_default().into()),
+        ("wal-dir-dedicated", dedicated.unwrap_or_default().display().to_string().into()),
         ("member-dir", config.member_dir().display().to_string().into()),
         ("force-new-cluster", config.force_new_cluster.into()),
         ("heartbeat-interval", format_duration(config.heartbeat).into()),
@@ -157,14 +147,7 @@ pub(crate) fn start(config: &Config, version: Version, has_begun: bool) {
         ("cors", config.cors.clone().into()),
         ("host-whitelist", config.host_whitelist.clone().into()),
         ("initial-cluster", cluster.join(",").into()),
-        (
-            "initial-cluster-state",
-            match config.initial_cluster_state {
-                ClusterState::New => "new",
-                ClusterState::Existing => "existing",
-            }
-            .into(),
-        ),
+        ("initial-cluster-state", state.into()),
         ("initial-cluster-token", config.initial_cluster_token.clone().into()),
         ("quota-backend-bytes", quota.into()),
         ("max-request-bytes", config.max_request_bytes.into()),

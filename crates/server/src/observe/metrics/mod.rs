@@ -458,12 +458,12 @@ impl Default for Leases {
 
 impl Leases {
     /// Records an applied entry.
-    pub(crate) fn applied(&self, op: &'static str, outcome: &machine::Outcome) {
+    pub(crate) fn applied(&self, outcome: &machine::Outcome) {
         let Ok(answer) = outcome else { return };
         if let machine::Response::LeaseGrant(granted) = &answer.response {
             self.granted.count();
             self.ttl.observe_number(u64::try_from(granted.ttl).unwrap_or(0));
-        } else if op == "LeaseRevoke" {
+        } else if let machine::Response::LeaseRevoke(_) = answer.response {
             self.revoked.count();
         }
     }

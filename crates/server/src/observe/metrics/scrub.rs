@@ -30,15 +30,12 @@ pub(crate) struct Check {
     pub(crate) completed: Counter,
     /// Unix time of the last result, in seconds.
     pub(crate) completed_at: Gauge,
-    /// 1 if the last result was damage.
-    pub(crate) is_damaged: Gauge,
 }
 
 impl Check {
-    pub(crate) fn complete(&self, is_damaged: bool) {
+    pub(crate) fn complete(&self) {
         let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.completed_at.set(i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
-        self.is_damaged.set(is_damaged.into());
         self.completed.count();
     }
 }

@@ -7,7 +7,6 @@ use address::Url;
 use diagnosis::{Facts, Link, PeerFacts};
 use futures_util::future::join_all;
 use http::StatusCode;
-use peer::Question;
 
 use crate::state::Server;
 
@@ -32,8 +31,7 @@ pub(crate) async fn facts(server: &Arc<Server>, member: &machine::Member) -> Res
     let ids = (format!("{:x}", server.local.cluster_id), format!("{:x}", member.id));
     let mut failure = "it has no peer URL".to_owned();
     for url in &member.peer_urls {
-        let question = Question::get(super::PATH);
-        failure = match server.peers.client().call(url, question, FACTS_TIMEOUT).await {
+        failure = match server.peers.client().get(url, super::PATH, FACTS_TIMEOUT).await {
             Ok(response) if response.status == StatusCode::NOT_FOUND => {
                 "it runs etcd or an older retcd, which etcdctl doctor checks through its client port".to_owned()
             }
@@ -64,9 +62,8 @@ pub(super) async fn links(server: &Server) -> Vec<Link> {
     if let Some((_, links)) = cached.as_ref().filter(|(at, _)| at.elapsed() < PROBE_REUSE) {
         return links.clone();
     }
-    let known = server.cluster.get();
-    let others = known.membership.members().filter(|member| member.id != server.local.member_id);
-    let links: Vec<_> = others.map(|member| link(server, member)).collect();
+    let others = server.other_members();
+    let links: Vec<_> = others.iter().map(|member| link(server, member)).collect();
     let links = join_all(links).await;
     // The time is taken afterwards. A silent peer takes so long that every waiting request would otherwise probe again.
     cached.insert((Instant::now(), links)).1.clone()
@@ -83,8 +80,7 @@ async fn link(server: &Server, member: &machine::Member) -> Link {
         Err(error) => Link { to, error: Some(error), ..Link::default() },
         Ok(Probe { rtt, clock_ahead_seconds }) => {
             // Any process may respond to a probe, but only this member gets a raft connection.
-            let is_up =
-                server.peers.transport().and_then(|all| all.active_since(member.id)).is_some();
+            let is_up = server.peers.active_since(member.id).is_some();
             let error = "a process responds at its peer URL without a raft connection; it may belong to another cluster";
             let error = (!is_up).then(|| error.to_owned());
             Link { to, is_up, rtt_seconds: Some(rtt.as_secs_f64()), error, clock_ahead_seconds }
@@ -102,7 +98,7 @@ struct Probe {
 async fn probe(server: &Server, url: &str) -> Result<Probe, String> {
     let once = async |limit| {
         let begun = Instant::now();
-        let response = server.peers.client().call(url, Question::get("/raft/probing"), limit).await;
+        let response = server.peers.client().get(url, "/raft/probing", limit).await;
         let response = response.map_err(|error| error.to_string())?;
         if !response.status.is_success() {
             return Err(format!("its peer URL responds with {}", response.status));

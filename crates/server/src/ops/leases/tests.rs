@@ -165,10 +165,7 @@ async fn revocation_that_was_decided_in_an_earlier_term_is_dropped() {
     let member = start_with_lease(unconnected::config(dir.path()), 100).await;
     let server = unconnected::server(&member);
     let earlier = raft::Term(server.raft.status.term().0 - 1);
-    assert_eq!(
-        revoke_expired(&server.raft, (&server.leases, &server.audit), earlier, LeaseId(7)).await,
-        Err(Refusal::Dropped)
-    );
+    assert_eq!(revoke_expired(server, earlier, LeaseId(7)).await, Err(Refusal::Dropped));
     assert_eq!(list(server), [LeaseId(7)]);
     member.stop().await;
 }

@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use automation::MemberStatus;
 use stages::apply;
 use tokio::sync::{oneshot, watch};
 
 use super::MaintenanceError;
-use crate::state::{RaftNode, Refusal, Server};
+use crate::pipeline::health::Health;
+use crate::state::{Refusal, Server};
 
 /// Defragments the database for a client. The copy runs at full speed after [`stages::pace::paced_time`].
 ///
@@ -18,14 +18,14 @@ pub(crate) async fn defragment(
     server: &Server,
     timeout: Option<Duration>,
 ) -> Result<(), MaintenanceError> {
-    if server.raft.status.commit_waits_for_space() {
+    if server.health.space.borrow().commit_waits {
         // The copy begins after a commit, so the caller would wait in vain.
         server.raft.commit().await?;
     }
-    let announcement = Announcement::new(&server.jobs);
+    let announcement = Announcement::new(&server.health);
     let stops_serving = server.config.stops_grpc_on_defrag;
-    let not_serving = stops_serving.then(|| NotServing::begin(&server.storage.defragmentations));
-    let done = rewrite(&server.raft);
+    let not_serving = stops_serving.then(|| NotServing::begin(&server.health.not_serving));
+    let done = rewrite(server);
     // A separate task, so that the status lasts as long as the defragmentation, even if the caller stops waiting.
     let mut task = tokio::spawn(async move {
         let _status = (announcement, not_serving);
@@ -43,32 +43,26 @@ pub(crate) async fn defragment(
 
 /// Starts to rewrite the database file without its free pages, and returns the result. Reads, writes and commits continue.
 pub(crate) fn rewrite(
-    raft: &RaftNode,
+    server: &Server,
 ) -> impl Future<Output = Result<(), MaintenanceError>> + use<> {
     let (reply, done) = oneshot::channel();
-    raft.pipeline.node.send_all([apply::Request::Defragment(reply).into()]);
+    server.pipeline.node.send_all([apply::Request::Defragment(reply).into()]);
     async { done.await.map_err(|_| Refusal::Stopped)?.map_err(MaintenanceError::Defragment) }
 }
 
 /// Tells the other members that this one defragments, until it is dropped.
-pub(crate) struct Announcement(watch::Sender<MemberStatus>);
+pub(crate) struct Announcement(watch::Sender<usize>);
 
 impl Announcement {
-    pub(crate) fn new(jobs: &watch::Sender<MemberStatus>) -> Self {
-        jobs.send_modify(|jobs| {
-            jobs.defragmentations += 1;
-            jobs.is_defragmenting = true;
-        });
-        Self(jobs.clone())
+    pub(crate) fn new(health: &Health) -> Self {
+        health.defragmentations.send_modify(|count| *count += 1);
+        Self(health.defragmentations.clone())
     }
 }
 
 impl Drop for Announcement {
     fn drop(&mut self) {
-        self.0.send_modify(|jobs| {
-            jobs.defragmentations -= 1;
-            jobs.is_defragmenting = jobs.defragmentations > 0;
-        });
+        self.0.send_modify(|count| *count -= 1);
     }
 }
 

@@ -129,7 +129,7 @@ async fn member_promote_waits_until_the_leader_has_applied_the_new_learner() {
         let kind = ConfChangeKind::AddLearnerNode;
         server.raft.propose_conf_change(kind, 5, context).await.unwrap();
     };
-    let (promoted, ()) = tokio::join!(biased; promote_as_leader(&server.raft, 5), add);
+    let (promoted, ()) = tokio::join!(biased; promote_as_leader(server, 5), add);
     assert_eq!(promoted, Err(MembershipError::LearnerNotReady));
     member.stop().await;
 }

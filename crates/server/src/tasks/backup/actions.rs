@@ -34,7 +34,6 @@ pub(super) struct Actions {
     pub(super) files: Arc<HistoryFiles>,
     /// Opened at first use, and again after a failure: a credentials file or a CA may be mounted late.
     store: OnceLock<Store>,
-    snap_dir: Arc<dyn vfs::Dir>,
     /// The member's runtime, which owns the connections to peers.
     runtime: Handle,
 }
@@ -45,7 +44,6 @@ impl Actions {
         settings: Settings,
         (location, options, codec): (Location, Options, Codec),
         files: Arc<HistoryFiles>,
-        snap_dir: Arc<dyn vfs::Dir>,
     ) -> Self {
         Self {
             handles: Arc::clone(handles),
@@ -56,7 +54,6 @@ impl Actions {
             codec,
             files,
             store: OnceLock::new(),
-            snap_dir,
             runtime: Handle::current(),
         }
     }
@@ -79,7 +76,7 @@ impl Actions {
             }
             Action::Confirm => {
                 let confirmed = self.confirm_state().await.ok();
-                Event::Confirmed(confirmed.map(|()| self.handles.raft.status.applied().0))
+                Event::Confirmed(confirmed.map(|()| self.handles.server.raft.status.applied().0))
             }
             Action::Publish(capture, marker) => {
                 Event::Published(self.publish(capture, marker).await.map(Box::new).map_err(text))
@@ -104,7 +101,7 @@ impl Actions {
         if let Some(store) = self.store.get() {
             return Ok(store);
         }
-        let pacer = Arc::clone(&self.handles.raft.pipeline.pacer);
+        let pacer = Arc::clone(&self.handles.server.pipeline.pacer);
         let store = Store::open(&self.location, &self.options)?
             .with_codec(self.codec.clone())
             .with_pace(Arc::new(move |took| pacer.pause_after(took)));
@@ -114,15 +111,13 @@ impl Actions {
     /// Also returns whether a voter has not responded.
     async fn peers(&self) -> (Vec<Peer>, bool) {
         let handles = Arc::clone(&self.handles);
-        let fetching =
-            self.runtime.spawn(async move { peer_status::fetch(&handles.raft.others()).await });
+        let fetching = self.runtime.spawn(async move { peer_status::fetch(&handles.server).await });
         // The task fails only when the member's runtime shuts down.
         let Ok(responses) = fetching.await else { return (Vec::new(), true) };
-        let known = self.handles.raft.pipeline.cluster.get();
-        let is_voter = |id| known.membership.member(id).is_some_and(|member| !member.is_learner);
+        let known = self.handles.server.cluster.get();
         let has_silent_voter = responses
             .iter()
-            .any(|(id, response)| *response == PeerStatus::Unreachable && is_voter(*id));
+            .any(|(id, response)| *response == PeerStatus::Unreachable && known.is_voter(*id));
         let peers = responses.into_iter().filter_map(|(id, response)| match response {
             PeerStatus::Known(jobs) => Some(Peer {
                 id,
@@ -148,8 +143,8 @@ impl Actions {
         }
         self.confirm_state().await?;
         let current = Point {
-            index: self.handles.raft.status.applied().0,
-            revision: self.handles.storage.store.current_revision(),
+            index: self.handles.server.raft.status.applied().0,
+            revision: self.handles.server.storage.store.current_revision(),
             time: time_of_day(),
         };
         let (peers, has_silent_voter) = self.peers().await;
@@ -158,7 +153,7 @@ impl Actions {
 
     /// Waits until the member has applied everything that the cluster has committed. An isolated member fails here.
     async fn confirm_state(&self) -> Result<(), Error> {
-        match self.handles.raft.linearizable().await {
+        match self.handles.server.raft.linearizable().await {
             Ok(()) => Ok(()),
             // This is no failure to report: the thread ends next.
             Err(Refusal::Stopped | Refusal::Read(ReadError::Stopped)) => {
@@ -172,8 +167,8 @@ impl Actions {
 
     async fn capture(&self, base: Option<Base>) -> Result<Event, Error> {
         self.confirm_state().await?;
-        self.handles.raft.commit().await?;
-        let commit = self.handles.storage.backend.view().committed();
+        self.handles.server.raft.commit().await?;
+        let commit = self.handles.server.storage.backend.view().committed();
         let capture = Capture::new(&commit, time_of_day(), rand::random())?;
         if self.settings.log_interval.is_none() {
             return Ok(Event::Captured(Ok(Box::new(capture))));
@@ -193,8 +188,8 @@ impl Actions {
         let this = Arc::clone(self);
         let spooling = spawn_blocking(move || -> Result<_, Error> {
             this.files.save()?;
-            let mut pause = Arc::clone(&this.handles.raft.pipeline.pacer).between_steps();
-            let volumes = &this.handles.storage.volumes;
+            let mut pause = Arc::clone(&this.handles.server.pipeline.pacer).between_steps();
+            let volumes = &this.handles.server.storage.volumes;
             let mut between_steps = |chunk_bytes, rest_bytes| {
                 pause();
                 if this.is_stopped.load(Ordering::Relaxed) {
@@ -205,7 +200,7 @@ impl Actions {
                 space.check_copy(rest_bytes + space.reserve_beside(rest_bytes))?;
                 Ok(wait_for_room(volumes, chunk_bytes)?)
             };
-            Ok(capture.spool(&this.settings, &this.snap_dir, &mut between_steps)?)
+            Ok(capture.spool(&this.settings, &this.handles.snap_dir, &mut between_steps)?)
         });
         let (mut manifest, spool) = spooling.await??;
         self.check_mounted(marker).await?;
@@ -214,7 +209,7 @@ impl Actions {
         if marker.is_none() {
             store.put(&StoreId::from(manifest.chain).to_string(), StoreId::NOTICE.into()).await?;
         }
-        let quarantined = self.handles.raft.pipeline.quarantine.begun();
+        let quarantined = self.handles.server.health.quarantined.wait_for(true);
         if !is_damaged(&self.handles) {
             tokio::select! {
                 published = store.publish(&manifest, spool.clone()) => manifest = published?,
@@ -232,7 +227,7 @@ impl Actions {
 
     /// Frees the copy in steps, so that the WAL's syncs get their turns. Blocks.
     fn release(&self, spool: &Spool) {
-        let mut pause = Arc::clone(&self.handles.raft.pipeline.pacer).between_steps();
+        let mut pause = Arc::clone(&self.handles.server.pipeline.pacer).between_steps();
         while !self.is_stopped.load(Ordering::Relaxed) {
             match spool.shrink(DefragPolicy::default().release_bytes) {
                 Ok(false) => pause(),
@@ -263,7 +258,7 @@ impl Actions {
     /// Keeps a backup folder on the member's own disk from filling it, which would stop the member.
     async fn check_folder_space(&self, len_bytes: u64) -> Result<(), Error> {
         let Some(folder) = self.location.folder().map(Path::to_owned) else { return Ok(()) };
-        let own = [self.snap_dir.path().to_owned(), self.handles.raft.config.wal_path()];
+        let own = [self.handles.snap_dir.path().to_owned(), self.handles.server.config.wal_path()];
         let checking = spawn_blocking(move || -> Result<(), Error> {
             let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
             // The folder does not exist before the first backup.

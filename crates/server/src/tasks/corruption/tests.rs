@@ -69,10 +69,10 @@ async fn corrupt_check_passes_on_a_single_member_and_corrupt_alarm_stops_writes(
     let server = unconnected::server(&member);
     let put = || Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
     server.raft.propose(put().into()).await.unwrap();
-    check(&CorruptionChecker::of(server)).await.unwrap();
-    check_compactions(&CorruptionChecker::of(server), &mut 0).await;
+    check(server).await.unwrap();
+    check_compactions(server, &mut 0).await;
     server.raft.propose(put().into()).await.unwrap();
-    raise_corrupt_alarm(&CorruptionChecker::of(server), 0).await;
+    raise_corrupt_alarm(server, 0).await;
     let refused = server.raft.propose(put().into()).await.map(drop).unwrap_err();
     assert_eq!(refused.to_string(), "corrupt cluster");
     member.stop().await;
@@ -88,7 +88,7 @@ async fn corrupt_check_gets_no_hash_from_a_member_of_another_cluster() {
         [(own, StatusCode::OK), (own ^ 1, StatusCode::PRECONDITION_FAILED)]
     {
         let request = http::Request::get("/members/hashkv")
-            .header(CLUSTER_ID, format!("{cluster_id:x}"))
+            .header(peer::CLUSTER_ID, format!("{cluster_id:x}"))
             .body(axum::body::Body::from("{}"))
             .unwrap();
         let response = unconnected::peer_routes(&member).call(request).await.unwrap();

@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep};
 
 use super::wal_healing;
 use crate::observe::metrics::scrub::Check;
-use crate::tasks::scrub::Scrubber;
+use crate::pipeline::health::Flag;
+use crate::state::Server;
 
 /// Bytes of one step. The database cannot reuse freed pages during a step.
 const STEP_BYTES: u64 = 256 << 10;
@@ -22,10 +23,10 @@ enum Failure {
 }
 
 /// Checks both files once per interval.
-pub(super) async fn watch(task: &Scrubber, wal: &wal::Scrubber, interval: Duration) -> Infallible {
-    let metrics = &task.metrics.scrubbing;
+pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Duration) -> Infallible {
+    let (metrics, health) = (&server.metrics.scrubbing, &server.health);
     let begin_database = || {
-        let (backend, mut scrub) = (task.storage.backend.clone(), backend::Scrub::default());
+        let (backend, mut scrub) = (server.storage.backend.clone(), backend::Scrub::default());
         move || {
             // A finding lasts until the database is replaced, even if its page has been freed.
             if let Some(damage) =
@@ -41,7 +42,7 @@ pub(super) async fn watch(task: &Scrubber, wal: &wal::Scrubber, interval: Durati
         }
     };
     let begin_wal = || {
-        let (mut scrub, snap_dir) = (wal.begin(), task.storage.backend.dir());
+        let (mut scrub, snap_dir) = (wal.begin(), server.storage.backend.dir());
         move || {
             let read = match scrub.step(STEP_BYTES) {
                 Ok(None) => wal::snap::check_newest(&snap_dir).map(|()| None),
@@ -53,26 +54,28 @@ pub(super) async fn watch(task: &Scrubber, wal: &wal::Scrubber, interval: Durati
             })
         }
     };
+    let check_wal = || check(server, "wal", &metrics.wal, &health.damaged_wal, begin_wal);
     loop {
         let started = Instant::now();
-        let database = check(task, "database", &metrics.database, begin_database).await;
+        let database =
+            check(server, "database", &metrics.database, &health.damaged_database, begin_database)
+                .await;
         if let Err(Failure::Damage(error)) = &database {
             tracing::error!(error, "scrubbing found damage in the database");
         }
-        if let Err(Failure::Damage(error)) = check(task, "wal", &metrics.wal, begin_wal).await {
+        if let Err(Failure::Damage(error)) = check_wal().await {
             tracing::error!(error, "scrubbing found damage in the WAL");
             if matches!(database, Err(Failure::Damage(_))) {
                 // Healing needs the repaired database.
-                sleep(task.config.election).await;
-                while task.storage.backend.damage().is_some() && started.elapsed() < interval {
-                    sleep(task.config.election).await;
+                sleep(server.config.election).await;
+                while server.storage.backend.damage().is_some() && started.elapsed() < interval {
+                    sleep(server.config.election).await;
                 }
                 continue;
             }
             if database.is_ok()
-                && wal_healing::run(task, wal).await
-                && let Err(Failure::Damage(error)) =
-                    check(task, "wal", &metrics.wal, begin_wal).await
+                && wal_healing::run(server, wal).await
+                && let Err(Failure::Damage(error)) = check_wal().await
             {
                 tracing::error!(error, advice = ADVICE, "the healed WAL is damaged too");
             }
@@ -87,35 +90,36 @@ const ADVICE: &str = "This member keeps serving, but may fail at its next start.
 
 /// Runs a pass and records its result. Damage counts only if a second pass finds damage too.
 async fn check<S>(
-    task: &Scrubber,
+    server: &Server,
     name: &str,
     metrics: &Check,
+    damaged: &Flag,
     begin: impl Fn() -> S,
 ) -> Result<u64, Failure>
 where
     S: FnMut() -> Result<Option<u64>, Failure> + Send + 'static,
 {
-    let mut result = pass(task, begin()).await;
+    let mut result = pass(server, begin()).await;
     if let Err(Failure::Damage(error)) = &result {
         tracing::info!(check = name, error, "scrubbing reads a file again after an error");
-        sleep(task.config.election).await;
-        result = pass(task, begin()).await;
+        sleep(server.config.election).await;
+        result = pass(server, begin()).await;
     }
     match &result {
-        Ok(bytes) => {
-            tracing::info!(check = name, bytes, "scrubbing found no damage");
-            metrics.complete(false);
-        }
-        Err(Failure::Damage(_)) => metrics.complete(true),
+        Ok(bytes) => tracing::info!(check = name, bytes, "scrubbing found no damage"),
+        Err(Failure::Damage(_)) => {}
         Err(Failure::Other(error)) => {
             tracing::warn!(check = name, error, "scrubbing failed; it is repeated later");
+            return result;
         }
     }
+    damaged.set(result.is_err());
+    metrics.complete();
     result
 }
 
 /// Runs steps on a blocking thread until one returns `None`. Returns the number of bytes read.
-async fn pass<S>(task: &Scrubber, mut step: S) -> Result<u64, Failure>
+async fn pass<S>(server: &Server, mut step: S) -> Result<u64, Failure>
 where
     S: FnMut() -> Result<Option<u64>, Failure> + Send + 'static,
 {
@@ -127,7 +131,7 @@ where
         step = returned;
         let Some(bytes) = read? else { return Ok(total) };
         total += bytes;
-        task.metrics.scrubbing.read_bytes.add(bytes);
-        sleep(task.pipeline.pacer.pause_after(started.elapsed())).await;
+        server.metrics.scrubbing.read_bytes.add(bytes);
+        sleep(server.pipeline.pacer.pause_after(started.elapsed())).await;
     }
 }

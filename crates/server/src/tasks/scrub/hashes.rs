@@ -20,14 +20,13 @@ use automation::scrub::{Hash, Revisions, Round, Witness};
 use futures_util::future::join_all;
 use http::StatusCode;
 use machine::Member;
-use peer::answers;
+use peer::{Question, answers};
 use proto::etcdserverpb::RangeRequest;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::ops::peer_status;
-use crate::tasks::corruption::{CLUSTER_ID, hash_request};
-use crate::tasks::scrub::Scrubber;
+use crate::state::Server;
 
 /// Timeout for the hash of a small database.
 const HASH_TIMEOUT: Duration = Duration::from_secs(300);
@@ -35,18 +34,14 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(300);
 /// Requests to a member that has not applied the revision yet, one heartbeat interval apart.
 const REQUESTS_MAX: usize = 10;
 
-pub(super) fn is_only_voter(task: &Scrubber) -> bool {
-    members(task).iter().all(|member| member.is_learner || member.id == task.others.local.member_id)
-}
-
-fn members(task: &Scrubber) -> Vec<Member> {
-    task.others.cluster.get().membership.members().cloned().collect()
+fn members(server: &Server) -> Vec<Member> {
+    server.cluster.get().membership.members().cloned().collect()
 }
 
 /// Returns the applied index and the revisions after a linearizable read.
-async fn catch_up(task: &Scrubber) -> Result<(u64, Revisions), String> {
-    task.raft.linearizable().await.map_err(|refusal| refusal.to_string())?;
-    let (index, store) = (task.raft.status.applied().0, &task.storage.store);
+async fn catch_up(server: &Server) -> Result<(u64, Revisions), String> {
+    server.raft.linearizable().await.map_err(|refusal| refusal.to_string())?;
+    let (index, store) = (server.raft.status.applied().0, &server.storage.store);
     Ok((
         index,
         Revisions { current: store.current_revision(), compacted: store.compact_revision() },
@@ -54,16 +49,20 @@ async fn catch_up(task: &Scrubber) -> Result<(u64, Revisions), String> {
 }
 
 /// Collects the hashes of the current revision, for the database of this generation.
-pub(super) async fn round(task: &Scrubber, generation: u64) -> Result<Round, String> {
-    let (_, at) = catch_up(task).await?;
-    let (store, before) = (task.storage.store.clone(), members(task));
+pub(super) async fn round(server: &Server, generation: u64) -> Result<Round, String> {
+    let (_, at) = catch_up(server).await?;
+    let (store, before) = (server.storage.store.clone(), members(server));
     // For the revision of a compaction, members return the hash that they cached then. Revision 0, the newest, makes them read.
     let asked = if at.current == at.compacted { 0 } else { at.current };
-    let own_id = task.others.local.member_id;
+    let own_id = server.local.member_id;
     let others = || before.iter().filter(|member| member.id != own_id);
-    let asks_learners = task.storage.backend.is_unconfirmed();
+    let asks_learners = server.storage.backend.is_unconfirmed();
     let requests = others().map(|member| {
-        ask(task, if asks_learners || !member.is_learner { &member.peer_urls } else { &[] }, asked)
+        ask(
+            server,
+            if asks_learners || !member.is_learner { &member.peer_urls } else { &[] },
+            asked,
+        )
     });
     let hashing = spawn_blocking(move || (may_have_keys(&store, at.current), store.hash_kv(asked)));
     let (own, hashes) = tokio::join!(hashing, join_all(requests));
@@ -79,9 +78,9 @@ pub(super) async fn round(task: &Scrubber, generation: u64) -> Result<Round, Str
         }
         Err(mvcc::Error::Storage(error)) => Err(error.to_string()),
     };
-    let after = catch_up(task).await?;
-    let statuses = peer_status::fetch(&task.others).await;
-    if members(task) != before || task.storage.backend.generation() != generation {
+    let after = catch_up(server).await?;
+    let statuses = peer_status::fetch(server).await;
+    if members(server) != before || server.storage.backend.generation() != generation {
         return Err("the membership changed, or a snapshot was installed".to_owned());
     }
     let witness = |(member, hash): (&Member, _)| {
@@ -104,14 +103,14 @@ fn may_have_keys(store: &mvcc::Reader, revision: i64) -> bool {
 }
 
 /// Returns a member's hash; `None` if it has none, or is not in this cluster.
-async fn ask(task: &Scrubber, urls: &[String], mut revision: i64) -> Option<Hash> {
-    let cluster_id = format!("{:x}", task.others.local.cluster_id);
+async fn ask(server: &Server, urls: &[String], mut revision: i64) -> Option<Hash> {
+    let cluster_id = server.local.cluster_id;
     for url in urls {
         for _ in 0..REQUESTS_MAX {
-            let request = hash_request(task.others.local.cluster_id, revision)?;
-            let bytes = task.storage.backend.view().size().in_use_bytes;
+            let request = Question::hash(cluster_id, revision);
+            let bytes = server.storage.backend.view().size().in_use_bytes;
             let timeout = HASH_TIMEOUT + peer::time_to_read(bytes);
-            let response = match task.others.peers.client().call(url, request, timeout).await {
+            let response = match server.peers.client().call(url, request, timeout).await {
                 Ok(response) => response,
                 Err(error) => {
                     tracing::debug!(url, error = %error, "failed to get a member's hash");
@@ -119,8 +118,7 @@ async fn ask(task: &Scrubber, urls: &[String], mut revision: i64) -> Option<Hash
                 }
             };
             // Old releases of etcd do not check the ID in the request.
-            let is_ours = response.headers.get(CLUSTER_ID).is_some_and(|id| *id == *cluster_id);
-            if response.status == StatusCode::OK && is_ours {
+            if response.status == StatusCode::OK && response.cluster_id() == Some(cluster_id) {
                 let found = answers::hash(&response.body)?;
                 let current = if revision == 0 { found.current_revision } else { revision };
                 let of = Revisions { current, compacted: found.compact_revision };
@@ -134,7 +132,7 @@ async fn ask(task: &Scrubber, urls: &[String], mut revision: i64) -> Option<Hash
                 tracing::debug!(url, response = %response, "failed to get a member's hash");
                 break;
             }
-            sleep(task.config.heartbeat).await;
+            sleep(server.config.heartbeat).await;
         }
     }
     None
@@ -152,7 +150,7 @@ mod tests {
     async fn round_notices_a_replaced_database_and_a_revision_without_keys() {
         let dir = tempfile::tempdir().unwrap();
         let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
-        let (server, mut kv) = (&Scrubber::of(unconnected::server(&member)), KvClient::new(routes));
+        let (server, mut kv) = (unconnected::server(&member), KvClient::new(routes));
         kv.put(PutRequest { key: "a".into(), ..Default::default() }).await.unwrap();
         kv.compact(CompactionRequest { revision: 2, physical: true }).await.unwrap();
         let compacted = round(server, 0).await.unwrap();
@@ -172,8 +170,8 @@ mod tests {
     async fn hash_from_another_cluster_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-        let server = &Scrubber::of(unconnected::server(&member));
-        for (cluster_id, expected) in [(server.others.local.cluster_id, Some(7)), (1, None)] {
+        let server = unconnected::server(&member);
+        for (cluster_id, expected) in [(server.local.cluster_id, Some(7)), (1, None)] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}", listener.local_addr().unwrap());
             let body = r#"{"header":{"revision":2},"hash":7}"#;

@@ -6,7 +6,7 @@ use std::io;
 use backend::OwnFile;
 use vfs::real::RealDir;
 
-use super::Scrubber;
+use crate::state::Server;
 
 pub(super) struct Mismatch {
     pub(super) voters: BTreeSet<u64>,
@@ -15,21 +15,21 @@ pub(super) struct Mismatch {
 
 impl Mismatch {
     /// Blocks.
-    pub(super) fn load(task: &Scrubber) -> Self {
+    pub(super) fn load(server: &Server) -> Self {
         let read = || -> io::Result<BTreeSet<u64>> {
-            let content = OwnFile::Mismatch.read(&*RealDir::open(task.config.member_dir())?)?;
+            let content = OwnFile::Mismatch.read(&*RealDir::open(server.config.member_dir())?)?;
             Ok(content.map(|json| serde_json::from_slice(&json)).transpose()?.unwrap_or_default())
         };
         let voters = read().inspect_err(|error| tracing::warn!(%error, "failed to read member/MISMATCH; the next scrub compares the members again")).unwrap_or_default();
-        task.metrics.scrubbing.hash.is_damaged.set((!voters.is_empty()).into());
+        server.health.mismatch.set(!voters.is_empty());
         Self { saved: voters.clone(), voters }
     }
 
-    pub(super) async fn save(&mut self, task: &Scrubber) {
+    pub(super) async fn save(&mut self, server: &Server) {
         if self.voters == self.saved {
             return;
         }
-        let (dir, voters) = (task.config.member_dir(), self.voters.clone());
+        let (dir, voters) = (server.config.member_dir(), self.voters.clone());
         let write = move || match voters.is_empty() {
             true => OwnFile::Mismatch.remove(&*RealDir::open(dir)?),
             false => {

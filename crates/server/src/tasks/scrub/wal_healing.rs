@@ -6,16 +6,16 @@ use stages::apply::Request;
 use stages::heal::{self, Step};
 use tokio::time::{Instant, sleep};
 
-use crate::tasks::scrub::Scrubber;
+use crate::state::Server;
 
 /// Longest attempt. It outlasts an election and a slow commit, and the check of the database stays recent.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Heals the WAL, and returns whether that succeeded. Call it right after a check of the database has found no damage.
-pub(super) async fn run(task: &Scrubber, wal: &wal::Scrubber) -> bool {
+pub(super) async fn run(server: &Server, wal: &wal::Scrubber) -> bool {
     wal.request_replacement();
     let (deadline, mut refusal) = (Instant::now() + TIMEOUT, None);
-    while let Some(step) = heal::next_step(wal, task.raft.status.applied()) {
+    while let Some(step) = heal::next_step(wal, server.raft.status.applied()) {
         if Instant::now() >= deadline {
             tracing::warn!(
                 ?step,
@@ -25,12 +25,12 @@ pub(super) async fn run(task: &Scrubber, wal: &wal::Scrubber) -> bool {
             return false;
         }
         match step {
-            Step::Propose => refusal = task.raft.propose(heal::filler().into()).await.err(),
+            Step::Propose => refusal = server.raft.propose(heal::filler().into()).await.err(),
             Step::SnapshotAbove(index) => {
-                task.pipeline.node.send_all([Request::SnapshotAbove(index).into()])
+                server.pipeline.node.send_all([Request::SnapshotAbove(index).into()])
             }
         }
-        sleep(task.config.heartbeat).await;
+        sleep(server.config.heartbeat).await;
     }
     tracing::warn!("healed the WAL with a raft snapshot and a new segment; check the disk");
     true

@@ -37,7 +37,7 @@ async fn member_with_a_hung_sync_is_alive_but_not_ready() {
         let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
         let (member, routes) = unconnected::start_on_disk(config(dir.path()), &disk).await;
         let server = unconnected::server(&member);
-        let mut stalls = server.raft.status.stalls();
+        let mut stalls = server.health.stall.subscribe();
         let hung = hang(&disk, suffix);
         let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
         let get = async |path: &str| {
@@ -80,7 +80,7 @@ async fn commit_without_space_is_a_stall_and_fails_its_callers() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
     let (member, _) = unconnected::start_on_disk(config(dir.path()), &disk).await;
     let raft = &unconnected::server(&member).raft;
-    let mut stalls = raft.status.stalls();
+    let mut stalls = unconnected::server(&member).health.stall.subscribe();
     use_up_quota(&disk, raft).await;
     let put = PutRequest { key: "k".into(), ..PutRequest::default() };
     raft.propose(Op::Put(put).into()).await.unwrap();
@@ -100,12 +100,12 @@ async fn member_that_has_withdrawn_is_stalled() {
     let (member, _) = unconnected::start(config(dir.path())).await;
     let server = unconnected::server(&member);
     // `tasks::space` resets the flag whenever the status of the volume changes.
-    while server.raft.status.stalled().is_none() {
-        server.is_withdrawn.send_replace(true);
+    while server.health.stalled().is_none() {
+        server.health.withdrawn.set(true);
         tokio::time::sleep(server.config.heartbeat).await;
     }
-    server.is_withdrawn.send_replace(false);
-    server.raft.status.stalls().wait_for(Option::is_none).await.unwrap();
+    server.health.withdrawn.set(false);
+    server.health.stall.subscribe().wait_for(Option::is_none).await.unwrap();
     member.stop().await;
 }
 
