@@ -47,6 +47,7 @@ fn member_that_archives_into_another_store_does_not_stop_the_log() {
     world.check_recovery();
 }
 
+#[expect(clippy::print_stdout, reason = "the output of a failed test names the step")]
 fn fault_at_every_step(faults: &[Fault]) {
     // This covers the first chain, its replacement, and its deletion.
     let duration = seconds(8);
