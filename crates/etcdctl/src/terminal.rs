@@ -81,7 +81,7 @@ fn read_line() -> std::io::Result<Option<String>> {
 }
 
 /// Asks for a password without showing what is typed. Returns it, or why it could not be read.
-pub(crate) fn ask_hidden(prompt: &str) -> Result<String, String> {
+pub(crate) fn ask_hidden(prompt: &str) -> std::io::Result<String> {
     use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
     out(prompt.as_bytes());
     let stdin = std::io::stdin();
@@ -97,11 +97,8 @@ pub(crate) fn ask_hidden(prompt: &str) -> Result<String, String> {
         let _ = tcsetattr(&stdin, OptionalActions::Flush, shown);
     }
     out(b"\n");
-    match outcome {
-        Ok(None) => Err("EOF".to_owned()),
-        Ok(Some(line)) => Ok(line.trim_end_matches('\r').to_owned()),
-        Err(error) => Err(error.to_string()),
-    }
+    let line = outcome?.ok_or(std::io::Error::new(std::io::ErrorKind::UnexpectedEof, "EOF"))?;
+    Ok(line.trim_end_matches('\r').to_owned())
 }
 
 /// Reads keys as they are pressed, without echo. Dropping it restores the terminal.

@@ -290,7 +290,7 @@ fn new_password(invocation: &Invocation<'_>, name: &str) -> Result<String, Failu
     let ask = |prompt: String| {
         match terminal::ask_hidden(&prompt) {
             // Like etcdctl, takes the end of input for an empty password.
-            Err(error) if error == "EOF" => Ok(String::new()),
+            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(String::new()),
             answer => answer
                 .map_err(|error| Failure::arguments(format!("failed to ask password: {error}"))),
         }

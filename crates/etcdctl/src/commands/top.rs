@@ -82,10 +82,8 @@ async fn measure(
     loop {
         let (usage, failed) = ask(&clients, &request).await?;
         // An endpoint that is down would cost its timeout in each round.
-        clients.retain(|(endpoint, _)| {
-            !failed.iter().any(|failure| failure.starts_with(&format!("{endpoint}: ")))
-        });
-        failures.extend(failed);
+        clients.retain(|(endpoint, _)| failed.iter().all(|(other, _)| other != endpoint));
+        failures.extend(describe(&failed));
         // The sum has the first member's time, and the others may have just started to count.
         let is_counted = begun.elapsed() >= interval
             || (clients.len() == 1 && usage.traffic.seconds >= interval.as_secs_f64());
@@ -104,18 +102,12 @@ async fn measure(
 async fn ask(
     clients: &[(String, Client)],
     request: &UsageRequest,
-) -> Result<(Usage, Vec<String>), Failure> {
+) -> Result<(Usage, Vec<(String, String)>), Failure> {
     let mut calls = JoinSet::new();
-    for (number, (endpoint, client)) in clients.iter().cloned().enumerate() {
+    for (number, (_, client)) in clients.iter().cloned().enumerate() {
         let request =
             UsageRequest { traffic_only: request.traffic_only || number > 0, ..request.clone() };
-        calls.spawn(async move {
-            (
-                number,
-                decode::<Usage>(client.usage(request).await)
-                    .map_err(|error| format!("{endpoint}: {error}")),
-            )
-        });
+        calls.spawn(async move { (number, decode::<Usage>(client.usage(request).await)) });
     }
     let mut responses = calls.join_all().await;
     responses.sort_by_key(|(number, _)| *number);
@@ -124,22 +116,26 @@ async fn ask(
     if let Some((number, response)) =
         next.filter(|(number, _)| *number > 0 && !request.traffic_only)
     {
-        let (endpoint, client) = &clients[*number];
-        *response = decode(client.usage(request.clone()).await)
-            .map_err(|error| format!("{endpoint}: {error}"));
+        let (_, client) = &clients[*number];
+        *response = decode(client.usage(request.clone()).await);
     }
     let (mut sum, mut failures) = (None::<Usage>, Vec::new());
-    for (_, response) in responses {
+    for (number, response) in responses {
         match (response, &mut sum) {
             (Ok(usage), Some(sum)) => {
                 sum.member = format!("{}, {}", sum.member, usage.member);
                 add(&mut sum.traffic, usage.traffic, request.limit as usize);
             }
             (Ok(usage), None) => sum = Some(usage),
-            (Err(failure), _) => failures.push(failure),
+            (Err(error), _) => failures.push((clients[number].0.clone(), error)),
         }
     }
-    Ok((sum.ok_or_else(|| Failure::error(printable(&failures.join("; "))))?, failures))
+    Ok((sum.ok_or_else(|| Failure::error(printable(&describe(&failures).join("; "))))?, failures))
+}
+
+/// Returns a line for each endpoint and its error.
+fn describe(failures: &[(String, String)]) -> Vec<String> {
+    failures.iter().map(|(endpoint, error)| format!("{endpoint}: {error}")).collect()
 }
 
 /// Adds the traffic of another member, scaled to the time that `sum` covers.

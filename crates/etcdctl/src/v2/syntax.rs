@@ -307,8 +307,8 @@ fn parse_flag(
         Kind::Duration => strconv::parse_duration(&text).map(drop),
         Kind::Text | Kind::List => Ok(()),
     };
-    parsed.map_err(|error| {
-        let is_range = flag.kind == Kind::Int && error.ends_with("value out of range");
+    parsed.map_err(|_| {
+        let is_range = flag.kind == Kind::Int && strconv::parse_saturating(&text, 0).is_some();
         let reason = if is_range { "value out of range" } else { "parse error" };
         let quoted = strconv::quote(&value);
         if flag.kind == Kind::Bool {

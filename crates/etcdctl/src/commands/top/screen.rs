@@ -55,10 +55,10 @@ impl Screen {
         true
     }
 
-    fn draw(&self, response: Option<&(Usage, Vec<String>)>) {
+    fn draw(&self, response: Option<&(Usage, Vec<(String, String)>)>) {
         let tables = response.map_or(String::new(), |(usage, failures)| {
             let failures: String =
-                failures.iter().map(|failure| printable(failure) + "\n").collect();
+                super::describe(failures).iter().map(|failure| printable(failure) + "\n").collect();
             render::usage(usage, terminal::size().0, &[self.view]) + &failures
         });
         let other = if self.view == View::Keys { "prefixes" } else { "keys" };
