@@ -63,6 +63,27 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(30);
 /// that the follower takes to install a snapshot or to restart.
 const WAL_HELD_BYTES: u64 = 1 << 30;
 
+/// The parts of a member that are made before its files are opened.
+pub(super) struct Resources<'a> {
+    pub(super) memory: memory::Budget,
+    pub(super) dialler: &'a Dialler,
+    pub(super) tokens: Tokens,
+}
+
+/// The running stages.
+struct Threads {
+    stages: Vec<std::thread::JoinHandle<()>>,
+    failed: tokio::sync::mpsc::UnboundedReceiver<Failure>,
+    watching: Arc<Watching>,
+    activities: Arc<Activities>,
+}
+
+/// The connections to the peers. The node loop's threads run them.
+struct Streams {
+    runtime: tokio::runtime::Runtime,
+    poller: Arc<peer::Poller>,
+}
+
 impl Member {
     /// Starts the threads and tasks of a member. It does not serve clients yet.
     ///
@@ -71,8 +92,7 @@ impl Member {
     /// thread cannot be started.
     pub(super) fn start_stages(
         config: Config,
-        memory: memory::Budget,
-        (dialler, tokens): (&Dialler, Tokens),
+        resources: Resources<'_>,
         mut parts: ::bootstrap::Member,
         joining: Option<Joining>,
         unix_ms: u64,
@@ -81,99 +101,26 @@ impl Member {
             StartError::Directory { path: backup::history_file::path(&config), source }
         })?;
         let (version, epoch) = (parts.machine.version(), Instant::now());
-        tokens.check_version(version)?;
+        resources.tokens.check_version(version)?;
         let tracing = config.tracing.as_ref();
         let (traces, exporter) =
             tracing.map(|tracing| Traces::start(tracing, version)).transpose()?.unzip();
-        let limits = memory::Limits::new(config.memory_limit);
+        let (limits, dialler) = (memory::Limits::new(config.memory_limit), resources.dialler);
         let (pipeline, node_inbox) = new_pipeline(&parts, &limits, dialler, unix_ms);
-        let server =
-            new_server(Arc::new(config), &parts, pipeline, (memory, tokens, traces), epoch);
-        let Pipeline { node: node_sender, reads, waiters, peers, pacer, .. } =
-            server.pipeline.clone();
-        // These capacities have no effect: the senders use `send_all`, and limit the number of items themselves.
-        let (commit_sender, commit_inbox) = mailbox(usize::MAX);
-        let (watch_sender, watch_inbox) = mailbox(usize::MAX);
-        let (wal_space_sender, wal_space_inbox) = mailbox(usize::MAX);
-        let (wal_reader_sender, wal_reader_inbox) = mailbox(usize::MAX);
-
-        let (config, snap_dir) = (&server.config, Arc::clone(&parts.dirs.snap));
+        let server = new_server(Arc::new(config), &parts, pipeline, resources, traces, epoch);
+        let config = &server.config;
         let wal_scrubber = config.scrub_interval.map(|_| parts.wal.scrubber());
-        let watching = Arc::new(Watching::new(&server, epoch, watch_sender.clone()));
-
-        let (failures, failed) = Failures::channel(node_sender.clone());
-        let preallocator = parts.wal.preallocator();
-        let reader = WalReader::new(&parts.wal);
         let feed = backup::feed(config, &limits);
         let backup_handles = Arc::new(backup::Handles {
             server: Arc::clone(&server),
             wal: parts.wal.entry_reader(),
             feed: feed.clone(),
-            snap_dir: Arc::clone(&snap_dir),
+            snap_dir: Arc::clone(&parts.dirs.snap),
         });
-        let env =
-            new_environment(&server, epoch, (wal_space_sender, watch_sender), feed.map(Tap::new));
-        let activities = Arc::clone(&env.activities);
-        let (streams, poller) = connect_peers(&server, &parts, dialler, joining)?;
         let has_no_peers = founded_alone(config, parts.machine.membership());
-        let mut node = new_node_loop(&server, parts, &limits, &env)?;
-        let stage_error = |source| StartError::System { what: "start a thread", source };
-        let own_stages = if has_no_peers { None } else { node.take_stages() };
-        let mut node = NodeDriver {
-            node,
-            inbox: node_inbox,
-            sender: node_sender.clone(),
-            failures: failures.clone(),
-            wal_reader: wal_reader_sender,
-            reads,
-            waiters: Arc::clone(&waiters),
-            recipients: Some(Recipients {
-                committer: commit_sender,
-                watch: Arc::clone(&watching),
-                waiters,
-                executor: tokio::runtime::Handle::current(),
-            }),
-            env: env.clone(),
-            poller,
-            stages: None,
-            detached: None,
-            batch: VecDeque::new(),
-            effects: Vec::new(),
-        };
-        if let Some(stages) = own_stages {
-            node.detach(*stages);
-        }
-        let Storage { backend, volumes, .. } = server.storage.clone();
-        let committer = Committer::new(
-            backend,
-            Arc::clone(&snap_dir),
-            volumes,
-            config.snapshot_catchup_entries,
-        );
-        let hub = Arc::clone(&watching);
-        let (reader_node, reader_env) = (node_sender.clone(), env.clone());
-        let stages = vec![
-            failures
-                .spawn("wal-reader", move || -> Result<(), Failure> {
-                    wal_reader::run(reader, &wal_reader_inbox, &reader_node, reader_env);
-                    Ok(())
-                })
-                .map_err(stage_error)?,
-            failures
-                .spawn("wal-space", move || -> Result<(), Failure> {
-                    wal_space::run(&preallocator, &wal_space_inbox, &pacer);
-                    Ok(())
-                })
-                .map_err(stage_error)?,
-            failures
-                .spawn("commit", move || {
-                    committer::run(&committer, &commit_inbox, &node_sender, &peers, env)
-                })
-                .map_err(stage_error)?,
-            failures.spawn("watch", move || hub.run(&watch_inbox)).map_err(stage_error)?,
-            // Last, because the others end without it if a thread cannot be started.
-            failures.spawn("node", move || node.run(streams)).map_err(stage_error)?,
-        ];
+        let streams = connect_peers(&server, &parts, dialler, joining)?;
+        let Threads { stages, failed, watching, activities } =
+            start_threads(&server, parts, node_inbox, streams, feed.map(Tap::new), epoch)?;
         let mut tasks = spawn_tasks(&server, activities, wal_scrubber);
         if !has_no_peers {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
@@ -197,6 +144,80 @@ impl Member {
         }
         Ok((member, watching))
     }
+}
+
+/// Connects the stages by their queues, and starts a thread for each.
+fn start_threads(
+    server: &Arc<Server>,
+    parts: ::bootstrap::Member,
+    node_inbox: Receiver<Work>,
+    Streams { runtime, poller }: Streams,
+    archive: Option<Tap>,
+    epoch: Instant,
+) -> Result<Threads, StartError> {
+    let Pipeline { node: node_sender, reads, waiters, peers, pacer, .. } = server.pipeline.clone();
+    // These capacities have no effect: the senders use `send_all`, and limit the number of items themselves.
+    let (commit_sender, commit_inbox) = mailbox(usize::MAX);
+    let (watch_sender, watch_inbox) = mailbox(usize::MAX);
+    let (wal_space_sender, wal_space_inbox) = mailbox(usize::MAX);
+    let (wal_reader_sender, wal_reader_inbox) = mailbox(usize::MAX);
+    let (failures, failed) = Failures::channel(node_sender.clone());
+    let watching = Arc::new(Watching::new(server, epoch, watch_sender.clone()));
+    let env = new_environment(server, epoch, wal_space_sender, watch_sender, archive);
+
+    let (preallocator, reader) = (parts.wal.preallocator(), WalReader::new(&parts.wal));
+    let (config, snap_dir) = (&server.config, Arc::clone(&parts.dirs.snap));
+    let Storage { backend, volumes, .. } = server.storage.clone();
+    let committer = Committer::new(backend, snap_dir, volumes, config.snapshot_catchup_entries);
+    let has_no_peers = founded_alone(config, parts.machine.membership());
+    let mut node = new_node_loop(server, parts, &memory::Limits::new(config.memory_limit), &env)?;
+    let own_stages = if has_no_peers { None } else { node.take_stages() };
+    let mut node = NodeDriver {
+        node,
+        inbox: node_inbox,
+        sender: node_sender.clone(),
+        failures: failures.clone(),
+        wal_reader: wal_reader_sender,
+        reads,
+        waiters: Arc::clone(&waiters),
+        recipients: Some(Recipients {
+            committer: commit_sender,
+            watch: Arc::clone(&watching),
+            waiters,
+            executor: tokio::runtime::Handle::current(),
+        }),
+        env: env.clone(),
+        poller,
+        stages: None,
+        detached: None,
+        batch: VecDeque::new(),
+        effects: Vec::new(),
+    };
+    if let Some(stages) = own_stages {
+        node.detach(*stages);
+    }
+
+    let (hub, activities) = (Arc::clone(&watching), Arc::clone(&env.activities));
+    let (reader_node, reader_env) = (node_sender.clone(), env.clone());
+    let read_wal = move || -> Result<(), Failure> {
+        wal_reader::run(reader, &wal_reader_inbox, &reader_node, reader_env);
+        Ok(())
+    };
+    let allocate_wal = move || -> Result<(), Failure> {
+        wal_space::run(&preallocator, &wal_space_inbox, &pacer);
+        Ok(())
+    };
+    let commit = move || committer::run(&committer, &commit_inbox, &node_sender, &peers, env);
+    let stage_error = |source| StartError::System { what: "start a thread", source };
+    let stages = vec![
+        failures.spawn("wal-reader", read_wal).map_err(stage_error)?,
+        failures.spawn("wal-space", allocate_wal).map_err(stage_error)?,
+        failures.spawn("commit", commit).map_err(stage_error)?,
+        failures.spawn("watch", move || hub.run(&watch_inbox)).map_err(stage_error)?,
+        // Last, because the others end without it if a thread cannot be started.
+        failures.spawn("node", move || node.run(runtime)).map_err(stage_error)?,
+    ];
+    Ok(Threads { stages, failed, watching, activities })
 }
 
 /// Also returns the inbox of the node loop.
@@ -229,7 +250,8 @@ fn new_server(
     config: Arc<Config>,
     parts: &::bootstrap::Member,
     pipeline: Pipeline,
-    (memory, tokens, traces): (memory::Budget, Tokens, Option<Traces>),
+    Resources { memory, tokens, .. }: Resources<'_>,
+    traces: Option<Traces>,
     epoch: Instant,
 ) -> Arc<Server> {
     let ::bootstrap::Member { machine, compaction, wal, dirs, backend, .. } = parts;
@@ -300,7 +322,8 @@ fn new_server(
 fn new_environment(
     server: &Arc<Server>,
     epoch: Instant,
-    (wal_space, watch): (Sender<wal_space::Job>, Sender<stages::watch::Work>),
+    wal_space: Sender<wal_space::Job>,
+    watch: Sender<stages::watch::Work>,
     archive: Option<Tap>,
 ) -> MemberEnvironment {
     let LocalMember { cluster_id, member_id, version } = server.local;
@@ -332,13 +355,12 @@ fn new_environment(
     }
 }
 
-/// Returns the runtime and the poller of the streams. The node loop's threads run them.
 fn connect_peers(
     server: &Server,
     parts: &::bootstrap::Member,
     dialler: &Dialler,
     joining: Option<Joining>,
-) -> Result<(tokio::runtime::Runtime, Arc<peer::Poller>), StartError> {
+) -> Result<Streams, StartError> {
     let LocalMember { cluster_id, member_id, version } = server.local;
     let Pipeline { cluster, peers, pacer, .. } = server.pipeline.clone();
     let streams = tokio::runtime::Builder::new_current_thread()
@@ -377,7 +399,7 @@ fn connect_peers(
         None => parts.machine.membership().members().map(MemberRow::from).collect(),
     };
     peers.connect(transport, &members);
-    Ok((streams, poller))
+    Ok(Streams { runtime: streams, poller })
 }
 
 fn new_node_loop(

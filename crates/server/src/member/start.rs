@@ -125,8 +125,9 @@ impl BoundMember {
             }
             Err(failure) => return Err(failure),
         };
+        let resources = super::stages::Resources { memory, dialler: &tls.dialler, tokens };
         let (mut member, watching) =
-            Member::start_stages(config, memory, (&tls.dialler, tokens), parts, joining, unix_ms)?;
+            Member::start_stages(config, resources, parts, joining, unix_ms)?;
         reload::configure_audit(&member.server, &member.server.config, audit, None)
             .map_err(|source| StartError::System { what: "start the audit log", source })?;
         member.tasks.spawn(auto_join::finish(Arc::clone(&member.server), tls.dialler.clone()));

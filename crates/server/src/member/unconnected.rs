@@ -68,7 +68,8 @@ fn start_parts(config: Config, parts: ::bootstrap::Member) -> (Member, Arc<Watch
     let dialler = Dialler::new(config.peer_dial_limit(), None);
     let tokens = Tokens::of_config(&config).unwrap();
     let memory = memory::Budget::new(config.memory_limit);
-    Member::start_stages(config, memory, (&dialler, tokens), parts, None, 1).unwrap()
+    let resources = super::stages::Resources { memory, dialler: &dialler, tokens };
+    Member::start_stages(config, resources, parts, None, 1).unwrap()
 }
 
 /// Starts one of two members while the other one never runs, so there is no leader. Returns its client services too, which a
