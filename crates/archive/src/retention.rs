@@ -131,7 +131,9 @@ impl Catalog {
             let age =
                 self.now.since(times.find(|time| !time.is_future(self.now)).unwrap_or(self.now));
             let is_open = |log: &Chain| {
-                live.contains(&log.id()) && log.manifest.member_id != new.manifest.member_id
+                let is_replaced = log.manifest.member_id == new.manifest.member_id
+                    && (log.is_full_backup() || log.start().time < new.start().time);
+                live.contains(&log.id()) && !is_replaced
             };
             let may_be_live = age < LIVE_LOG_AGE && logs().any(is_open);
             chain.id() != verified
@@ -162,13 +164,22 @@ impl Catalog {
     }
 
     /// Returns the logs that a member may still write: the one that began last, and the one that ended last. They differ if a member
-    /// has resumed its log after a pause.
+    /// has resumed its log after a pause. A new log has no objects yet, and several members can begin one at the same index, so each
+    /// member's last log on the newest state counts too.
     #[must_use]
     pub fn live_logs(&self, timeline: usize) -> Vec<ChainId> {
         let mut logs = self.timeline(timeline);
+        let mut begun = logs.clone();
+        begun.retain(|chain| chain.manifest.writer.is_some_and(|writer| writer.archives_log));
+        let base = |log: &Chain| Some(self.chain(self.backup_of(log.id()))?.start().index);
+        let newest = begun.iter().filter_map(|log| base(log)).max();
+        begun.retain(|log| base(log) == newest);
+        let begun: BTreeMap<_, _> =
+            begun.into_iter().map(|log| (log.manifest.member_id, log)).collect();
         logs.retain(|chain| self.has_log(chain.id()));
         let last = logs.last().into_iter().chain(logs.iter().max_by_key(|chain| chain.furthest));
-        last.filter(|chain| self.now.since(chain.furthest.time) < LIVE_LOG_AGE)
+        last.chain(begun.values())
+            .filter(|chain| self.now.since(chain.furthest.time) < LIVE_LOG_AGE)
             .map(|chain| chain.id())
             .collect()
     }

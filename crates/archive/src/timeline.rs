@@ -85,8 +85,15 @@ impl Catalog {
     #[must_use]
     pub fn is_pending(&self, gap: &Gap) -> bool {
         let time = gap.before.time;
+        // The log has arrived already, in a chain that was deleted.
+        let deleted =
+            self.listed.values().filter(|log| !log.has_manifest && log.snapshots.is_empty());
+        let is_lost = deleted.flat_map(|log| log.segments.keys()).any(|segment| {
+            segment.end.index > gap.after.index && segment.first_index <= gap.before.index
+        });
         self.now.since(time) < LOG_UPLOAD_GRACE
             && !time.is_future(self.now)
+            && !is_lost
             && self.is_unintended(gap)
     }
 

@@ -187,3 +187,21 @@ fn log_that_was_resumed_after_a_takeover_is_kept() {
     };
     assert_eq!([52, HOUR].map(is_deleted), [false, true]);
 }
+
+#[test]
+fn log_that_has_just_begun_is_kept_until_another_one_replaces_it() {
+    for (member_id, index, is_kept) in [(2, 10, true), (2, 11, false), (1, 10, false)] {
+        let mut archive = Archive::default();
+        let writer = Some(Writer { archives_log: true, ..Writer::default() });
+        let [_, newest] =
+            [(1, point(10, 10, 0)), (member_id, point(index, 10, 1))].map(|(member_id, start)| {
+                let id = archive.chain(1, start, 0);
+                let manifest = Manifest { member_id, writer, ..backup(1, start).0 };
+                archive.put(Name::Manifest(id), manifest.encode());
+                id
+            });
+        let retention = Retention { keep: 1, ..Retention::default() };
+        let keeps_all = |now| archive.prunable(&retention, newest, at(now)).is_empty();
+        assert_eq!([3, HOUR].map(keeps_all), [is_kept, false]);
+    }
+}

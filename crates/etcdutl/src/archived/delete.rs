@@ -73,7 +73,25 @@ pub(crate) fn prune(invocation: &Invocation<'_>) -> Outcome {
         .into_iter()
         .rfind(|chain| chain.is_full_backup())
         .map_or(chosen, |chain| chain.id());
-    carry_out(invocation, &archive, &archive.catalog.prune(&retention, newest), Some(newest))
+    let deletions = archive.catalog.prune(&retention, newest);
+    carry_out(invocation, &archive, &deletions, Some(newest))?;
+    if Format::of(invocation)? == Format::Json {
+        return Ok(());
+    }
+    let backups =
+        archive.catalog.timeline_of(chosen).into_iter().filter(|chain| chain.is_full_backup());
+    for chain in backups.rev().skip(retention.keep) {
+        let id = chain.id();
+        if !deletions.iter().any(|gone| gone.chain == id && gone.part != Part::Leftovers) {
+            let live = archive.catalog.live_logs(chain.timeline);
+            let reason = match live.iter().any(|log| archive.catalog.depends_on(*log, id)) {
+                true => "a member may still write its log",
+                false => "it is a daily or weekly backup, or the newest one does not replace it",
+            };
+            print(&format!("Keeping chain {id}: {reason}\n"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Deletes `--chain`, or its whole timeline.
@@ -137,10 +155,10 @@ pub(crate) fn delete(invocation: &Invocation<'_>) -> Outcome {
         Some(_) => is_live.then_some("a member may still write the log of this backup; wait until a newer backup has a log, or add --force"),
     };
     if let Some(refusal) = refusal.filter(|_| !flags.bool("force")) {
-        if !flags.bool("dry-run") {
-            return Err(Failure::error(refusal));
+        if flags.bool("dry-run") {
+            carry_out(invocation, &archive, &deletions, None)?;
         }
-        crate::log::warn(super::CALLER, refusal, &[]);
+        return Err(Failure::error(refusal));
     }
     carry_out(invocation, &archive, &deletions, replacement.filter(|_| !flags.bool("force")))
 }

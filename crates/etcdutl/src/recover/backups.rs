@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::path::Path;
 
-use archive::{Chain, ChainId, HistoryIds, MemberState, Point, Scope, Target};
+use archive::{Catalog, Chain, ChainId, HistoryIds, MemberState, Point, Scope, Target};
 use archive_store::{BlockingStore, Identities, Location, Options, Store};
 use backend::OwnFile;
 use vfs::real::RealDir;
@@ -16,6 +16,8 @@ pub(super) struct Backups {
     pub(super) url: String,
     /// Its last state, if that is known to be later than the result.
     pub(super) later: Option<(ChainId, Point)>,
+    /// Whether the store could be read without problems, and has backups of this cluster.
+    pub(super) is_compared: bool,
 }
 
 impl Backups {
@@ -28,14 +30,17 @@ impl Backups {
         };
         let (state, ids) = identity(data).map_err(warn).ok()??;
         let url = state.store?.location;
-        let is_later = |chain: &&Chain| {
+        let is_own = |chain: &Chain| {
             chain.manifest.history_ids.overlaps(&ids)
                 && chain.manifest.branch() == state.origin.lineage.branch
-                && chain.end().index > index
         };
-        let chains = list_folder(&url).map_err(warn).unwrap_or_default();
-        let last = chains.iter().filter(is_later).max_by_key(|chain| chain.end());
-        Some(Self { url, later: last.map(|chain| (chain.id(), chain.end())) })
+        let Catalog { mut chains, problems, .. } =
+            list_folder(&url).map_err(warn).unwrap_or_default();
+        chains.retain(is_own);
+        let is_compared = !chains.is_empty() && problems.is_empty();
+        let last =
+            chains.iter().filter(|chain| chain.end().index > index).max_by_key(|chain| chain.end());
+        Some(Self { url, later: last.map(|chain| (chain.id(), chain.end())), is_compared })
     }
 }
 
@@ -47,13 +52,13 @@ fn identity(data: &Path) -> Result<Option<(MemberState, HistoryIds)>, Box<dyn Er
 }
 
 /// Returns no chains for a bucket, because the data directory has neither its endpoint nor its credentials.
-fn list_folder(url: &str) -> Result<Vec<Chain>, Box<dyn Error>> {
+fn list_folder(url: &str) -> Result<Catalog, Box<dyn Error>> {
     let location = Location::parse(url)?;
     if location.folder().is_none() {
-        return Ok(Vec::new());
+        return Ok(Catalog::default());
     }
     log::info(CALLER, "listing the backups", &[("url", log::text(url))]);
     let store =
         BlockingStore::new(Store::open(&location, &Options::default())?, Identities::default())?;
-    Ok(store.run(|store| store.catalog(Scope::Restore(Target::Latest)))?.chains)
+    Ok(store.run(|store| store.catalog(Scope::Restore(Target::Latest)))?)
 }

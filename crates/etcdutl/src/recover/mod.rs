@@ -128,7 +128,7 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
     };
     let contents = survey.contents();
     let stores = contents.iter().filter_map(|old| Backups::find(&old.path, recovery.last_index));
-    let backups = stores.max_by_key(|store| store.later.map(|(_, end)| end));
+    let backups = stores.max_by_key(|store| (store.later.map(|(_, end)| end), !store.is_compared));
     if let Some(Backups { later: Some((_, end)), .. }) = &backups
         && !matches!(recovery.loss, Loss::Known(_))
     {

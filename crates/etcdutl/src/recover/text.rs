@@ -155,7 +155,7 @@ fn warnings(report: &Report<'_>) -> Vec<String> {
 }
 
 fn backups(report: &Report<'_>) -> Vec<String> {
-    let Some(Backups { url, later }) = &report.backups else { return Vec::new() };
+    let Some(Backups { url, later, is_compared }) = &report.backups else { return Vec::new() };
     let (url, revision) = (gotext::shell_quote(url), report.recovery.revision);
     match later {
         Some((chain, end)) => vec![
@@ -167,6 +167,7 @@ fn backups(report: &Report<'_>) -> Vec<String> {
             format!("  etcdutl snapshot restore {url} --chain {chain} --dry-run"),
         ],
         None if matches!(report.recovery.loss, Loss::None) => Vec::new(),
+        None if *is_compared => vec![format!("The backups in {url} have no later writes.")],
         None => vec![
             format!(
                 "First look at this cluster's backups. If they reach beyond revision {revision}, restore them instead:"

@@ -585,6 +585,12 @@ fn recover_points_to_later_backups_and_doctor_does_not_advise_to_delete_them() {
     site.run(Path::new("cp"), &format!("-a {} {}", path("data"), path("behind")));
     let recover = format!("recover {} --data-dir {}", path("behind"), path("recovered"));
     assert!(!etcdutl(&format!("{recover} --dry-run")).contains("HAVE MORE"));
+    // Without the WAL, writes may be missing.
+    fs::create_dir(path("empty")).unwrap();
+    let without_wal =
+        format!("recover {0} --source-wal-dir {0}={1} --dry-run", path("behind"), path("empty"));
+    let report = etcdutl(&without_wal);
+    assert!(report.contains("have no later writes") && !report.contains("First look"), "{report}");
     write("put late v");
 
     let report = etcdutl(&recover);
@@ -607,5 +613,5 @@ fn recover_points_to_later_backups_and_doctor_does_not_advise_to_delete_them() {
     // An unusable store does not stop a recovery.
     fs::remove_dir_all(&site.url).unwrap();
     fs::write(&site.url, "").unwrap();
-    etcdutl(&format!("recover {} --dry-run", path("behind")));
+    assert!(etcdutl(&without_wal).contains("First look"));
 }

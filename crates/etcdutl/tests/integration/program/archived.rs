@@ -316,6 +316,7 @@ fn prune_and_delete_keep_a_verified_backup_unless_forced() {
         );
     };
     check("prune b --keep 2", 1, [true; 4]);
+    check("delete b --chain 000b --timeline --dry-run", 1, [true; 4]);
     check("delete b --chain 000b --timeline", 1, [true; 4]);
     check("delete b --chain 000b --timeline --force --dry-run", 0, [true; 4]);
     check("delete b --chain 000b --timeline --force", 0, [true, true, true, false]);
@@ -396,6 +397,35 @@ fn list_does_not_call_a_pending_upload_a_gap() {
             (is_pending, !is_pending),
             "{out}"
         );
+        // The missing entries went into a deleted chain.
+        let deleted = write_chain(&folder, 1, 15, 1).remove(0);
+        fs::remove_file(deleted.with_extension("json")).unwrap();
+        fs::remove_file(deleted).unwrap();
+        let out = etcdutl(&folder, "snapshot list b").1;
+        assert!(out.contains("Gap") && !out.contains("Not uploaded yet"), "{out}");
+    }
+}
+
+#[test]
+fn prune_and_delete_keep_a_log_that_has_no_objects_yet_and_say_so() {
+    let folder = folder();
+    let now = Time::from_unix(std::time::UNIX_EPOCH.elapsed().unwrap());
+    let [live, _] = [(5, true), (6, false)].map(|(start, archives_log)| {
+        let backup = write_chain(&folder, 1, start, 0).remove(0);
+        change_manifest(&backup, |manifest| {
+            manifest.writer = Some(archive::Writer { archives_log, ..Default::default() });
+            (manifest.member_id, manifest.point.time) = (start, now);
+        });
+        backup
+    });
+    for (arguments, expected) in [
+        ("prune b --keep 1", 0),
+        ("delete b --chain T000005Z --dry-run", 1),
+        ("delete b --chain T000005Z", 1),
+    ] {
+        let (code, out, errors) = etcdutl(&folder, &format!("snapshot {arguments}"));
+        let said = format!("{arguments}: {out}{errors}");
+        assert!(code == expected && said.contains("may still write") && live.exists(), "{said}");
     }
 }
 
