@@ -4,9 +4,10 @@
 //! number of users, and users with a single role share its ranges.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
+use locks::RwLock;
 use proto::authpb::permission::Type;
 use proto::authpb::{Permission, Role};
 
@@ -72,8 +73,7 @@ impl GrantedCache {
         roles: &Arc<Roles>,
         check: impl FnOnce(&Granted) -> T,
     ) -> T {
-        // Poison is ignored, because the value is replaced in one step.
-        if let Some((source, granted)) = &*self.0.read().unwrap_or_else(PoisonError::into_inner)
+        if let Some((source, granted)) = &*self.0.read()
             && source.as_ptr() == Arc::as_ptr(roles)
         {
             return check(granted);
@@ -85,8 +85,7 @@ impl GrantedCache {
             _ => compute(),
         };
         let result = check(&granted);
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) =
-            Some((Arc::downgrade(roles), granted));
+        *self.0.write() = Some((Arc::downgrade(roles), granted));
         result
     }
 }

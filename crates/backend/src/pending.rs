@@ -9,9 +9,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
+use locks::{RwLock, RwLockReadGuard};
 
 use crate::row_log::RowLog;
 use crate::schema::{Bucket, RowKey};
@@ -102,7 +102,7 @@ impl Maps {
 impl PendingWrites {
     /// Records that `key` now has `value`, as operation number `op` (from 1 on). Only the writer calls this.
     pub(crate) fn set(&self, bucket: Bucket, key: Bytes, value: Option<Bytes>, op: u32) {
-        let mut maps = self.write();
+        let mut maps = self.maps.write();
         let map = maps.buckets.get_mut(bucket.index()).expect("there is a map for each bucket");
         let version = Version { op, value };
         match map.get_mut(&key) {
@@ -115,7 +115,7 @@ impl PendingWrites {
 
     /// Records the deletion of a row. Only the writer calls this.
     pub(crate) fn delete_row(&self, key: RowKey, op: u32) {
-        let mut maps = self.write();
+        let mut maps = self.maps.write();
         // Keep the first deletion: a later operation number would make the row visible again to views taken between the two.
         maps.row_deletes.entry(key).or_insert(op);
         // Relaxed: a view that may see the deletion has loaded a watermark that was published after this store.
@@ -158,12 +158,8 @@ impl PendingWrites {
         watermark
     }
 
-    /// Locks the maps for reading. A panic cannot leave them half changed, so a poisoned lock is safe to use.
+    /// Locks the maps for reading.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Maps> {
-        self.maps.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Maps> {
-        self.maps.write().unwrap_or_else(PoisonError::into_inner)
+        self.maps.read()
     }
 }

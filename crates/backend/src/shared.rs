@@ -1,7 +1,8 @@
 //! State shared by the writer, the readers and the running job: the tree and the buffers that make up the current content.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use locks::{Mutex, MutexGuard};
 use vfs::Dir;
 
 use crate::pending::PendingWrites;
@@ -66,9 +67,9 @@ impl Shared {
         Self { dir, options, state: Mutex::new(state) }
     }
 
-    /// Locks the state. It is consistent after every critical section, so a poisoned mutex is safe to use.
+    /// Locks the state.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Records a fatal failure. The first one is kept.

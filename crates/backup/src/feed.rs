@@ -3,9 +3,10 @@
 //! The apply stage never waits for room: a full queue drops further entries, and the archiver ends its chain. While the member does
 //! not archive, the queue is closed, and costs the apply stage one atomic load for each batch.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use locks::{Mutex, MutexGuard};
 use machine::Machine;
 use raft::Entry;
 
@@ -81,7 +82,7 @@ impl Feed {
     }
 
     fn lock(&self) -> MutexGuard<'_, Taken> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

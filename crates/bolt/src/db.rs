@@ -7,8 +7,9 @@
 //! state that a write transaction takes and returns; `in_use` is taken before `current`, by commits and by the scrub.
 
 use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use locks::{Condvar, Mutex, MutexGuard};
 use vfs::{Dir, Lock, OpenMode};
 
 use crate::checksum::{Checksum, Mismatch};
@@ -251,7 +252,7 @@ impl Db {
             current: Mutex::new(Arc::new(snapshot)),
             in_use: Mutex::new(in_use),
             writer: Mutex::new(writer),
-            writer_returned: Condvar::new(),
+            writer_returned: Condvar::default(),
             syncs: AtomicBool::new(options.sync),
             poisoned: AtomicBool::new(false),
         };
@@ -273,13 +274,7 @@ impl Db {
         let mut writer = loop {
             match slot.take() {
                 Some(writer) => break writer,
-                None => {
-                    slot = self
-                        .shared
-                        .writer_returned
-                        .wait(slot)
-                        .unwrap_or_else(PoisonError::into_inner)
-                }
+                None => slot = self.shared.writer_returned.wait(slot),
             }
         };
         drop(slot);
@@ -351,18 +346,17 @@ impl Db {
         self.shared.writer_returned.notify_one();
     }
 
-    // No code panics while it holds one of these locks, so the value behind a poisoned lock is still valid.
     fn current(&self) -> MutexGuard<'_, Arc<Snapshot>> {
-        self.shared.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.current.lock()
     }
 
     /// Locks the set of the current state's pages. No commit is published meanwhile.
     pub(crate) fn in_use(&self) -> MutexGuard<'_, PageBits> {
-        self.shared.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.in_use.lock()
     }
 
     fn writer_slot(&self) -> MutexGuard<'_, Option<Box<Writer>>> {
-        self.shared.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.writer.lock()
     }
 
     /// Returns whether a write transaction has failed in a way that leaves the content of the disk unknown.

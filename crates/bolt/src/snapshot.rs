@@ -28,8 +28,9 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
+use locks::Mutex;
 use vfs::{File, Map};
 
 use crate::bucket::{Bucket, Root};
@@ -67,11 +68,11 @@ impl NamedFile {
     }
 
     pub(crate) fn path(&self) -> String {
-        self.path.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.path.lock().clone()
     }
 
     pub(crate) fn set_path(&self, path: String) {
-        *self.path.lock().unwrap_or_else(PoisonError::into_inner) = path;
+        *self.path.lock() = path;
     }
 
     /// Converts the error of a file operation; `step` names the operation.

@@ -7,10 +7,11 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use locks::Mutex;
 use proto::etcdserverpb::response_op::Response;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -27,7 +28,7 @@ pub(crate) struct Places(Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Place>>>>)
 
 impl Places {
     fn get(&self, key: &Bytes) -> Arc<tokio::sync::Mutex<Place>> {
-        let mut places = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut places = self.0.lock();
         if places.len() == places.capacity() {
             places.retain(|_, place| place.strong_count() > 0);
         }

@@ -4,9 +4,10 @@ mod login;
 mod streaming;
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use locks::Mutex;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, AsciiMetadataValue, MetadataValue};
 use tonic::{Code, Request, Response, Status};
@@ -342,8 +343,8 @@ impl Client {
         *self.lock_endpoints() = endpoints;
     }
 
-    fn lock_endpoints(&self) -> std::sync::MutexGuard<'_, Vec<Endpoint>> {
-        self.shared.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_endpoints(&self) -> locks::MutexGuard<'_, Vec<Endpoint>> {
+        self.shared.endpoints.lock()
     }
 
     /// Reads the metrics of the first endpoint's member, in the text format of Prometheus.

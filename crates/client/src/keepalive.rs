@@ -8,10 +8,11 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use locks::{Mutex, MutexGuard};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// A timer whose sleeps last at least until the connection has been silent for a time. Clones belong to the same connection.
@@ -33,7 +34,7 @@ impl SilenceTimer {
     }
 
     fn last_read(&self) -> MutexGuard<'_, Instant> {
-        self.last_read.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_read.lock()
     }
 }
 

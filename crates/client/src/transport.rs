@@ -19,7 +19,7 @@ use std::future::Future;
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use dial::{Protocol, Proxies, Route, Target};
 use http::uri::{Authority, PathAndQuery, Scheme as UriScheme};
 use hyper::client::conn::http2::{Connection, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use locks::Mutex;
 use tls::Connector;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
@@ -292,8 +293,8 @@ struct Ready {
 }
 
 impl Shared {
-    fn lock(&self) -> std::sync::MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> locks::MutexGuard<'_, State> {
+        self.state.lock()
     }
 
     async fn pick(&self, rotation: Option<&Rotation>) -> Ready {
@@ -311,7 +312,7 @@ impl Shared {
 
 impl State {
     fn pick(&mut self, rotation: Option<&Rotation>) -> Option<Ready> {
-        let mut own = rotation.map(|own| own.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut own = rotation.map(|own| own.lock());
         let (count, start) = (self.slots.len(), own.as_ref().and_then(|own| **own));
         for step in 0..count {
             let index = (start.unwrap_or(self.next) + step) % count;

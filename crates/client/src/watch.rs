@@ -17,9 +17,9 @@ mod stream;
 use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 
+use locks::Mutex;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -93,7 +93,7 @@ impl SharedWatchers {
         metadata: StreamMetadata,
         start: impl FnOnce() -> Watcher,
     ) -> Watcher {
-        let mut watchers = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watchers = self.0.lock();
         if let Some(commands) = watchers.get(&metadata).and_then(|weak| weak.upgrade())
             && !commands.is_closed()
         {

@@ -22,14 +22,14 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use ::versions::Version;
 pub use address::{Url, UrlError, parse_initial_cluster};
 pub use auto_join::{AutoJoin, JoinPassword};
-pub use diagnosis::Setting;
 pub use dial::Timeouts as PeerTimeouts;
-pub use machine::Version;
 pub use operations::{
     AuditLog, AuditOutput, AuditOutputs, AutoDefrag, Backup, BackupOptions, Reloaded, Reloader,
 };
+pub use pflag::Setting;
 pub use rate_limit::{
     AddressRateLimit, AnyRateLimit, RateLimit, RateLimitScope, parse_rate_limits,
 };
@@ -207,7 +207,7 @@ impl Config {
     pub fn founder_id(&self) -> u64 {
         let urls: Vec<String> =
             self.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
-        machine::ids::founder_id(&urls, &self.initial_cluster_token)
+        ids::founder_id(&urls, &self.initial_cluster_token)
     }
 
     /// Returns true if a separate directory is configured for the write-ahead log. For messages.

@@ -1,6 +1,6 @@
 //! The etcd versions that the settings can name.
 
-pub use machine::Version;
+pub use versions::Version;
 
 /// The version of new clusters by default. All later etcd versions can take over its data directories.
 pub const NEW_CLUSTER: Version = Version::EMULATED[0];

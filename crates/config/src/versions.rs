@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use machine::Version;
+use versions::Version;
 
 /// A range of minor versions. It stays open unless etcd has removed the flag, so a new release inherits all other flags.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,6 @@
 //! The settings in force on a member.
 
+pub use pflag::Setting;
 use serde::{Deserialize, Serialize};
 
 /// All settings of a member.
@@ -10,18 +11,4 @@ pub struct Settings {
     pub settings: Vec<Setting>,
     /// Why the last reload changed nothing, if it failed.
     pub reload_error: Option<String>,
-}
-
-/// The value of a flag.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Setting {
-    /// Name of the flag.
-    pub name: String,
-    /// The value, without secrets.
-    pub value: String,
-    /// `default`, `flag`, `environment`, `config-file` or `runtime-config-file`.
-    pub source: String,
-    /// Whether `--runtime-config-file` can change it.
-    pub is_reloadable: bool,
 }

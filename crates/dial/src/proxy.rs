@@ -24,9 +24,10 @@ mod tests;
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
+use locks::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -282,7 +283,7 @@ impl Proxies {
     }
 
     fn bypassed(&self) -> MutexGuard<'_, HashSet<Target>> {
-        self.shared.bypassed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.bypassed.lock()
     }
 }
 

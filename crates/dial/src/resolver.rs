@@ -4,11 +4,12 @@ use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, LazyLock, mpsc};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _, Shared};
 use hickory_resolver::proto::rr::{Name, RData, RecordType};
+use locks::{Mutex, MutexGuard};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -45,7 +46,7 @@ const BELOW_LOCALHOST_LIMIT: Duration = Duration::from_secs(1);
 /// Starts the thread of all lookups, if it does not run yet. It is never stopped, so that a lookup can outlast the runtime that asked.
 fn executor() -> io::Result<Handle> {
     static EXECUTOR: Mutex<Option<Runtime>> = Mutex::new(None);
-    let mut executor = EXECUTOR.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut executor = EXECUTOR.lock();
     if let Some(running) = executor.as_ref() {
         return Ok(running.handle().clone());
     }
@@ -231,6 +232,6 @@ impl Resolver {
 
 impl Sources {
     fn running(&self) -> MutexGuard<'_, HashMap<Question, Running>> {
-        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock()
     }
 }

@@ -5,10 +5,11 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream as BlockingStream};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use locks::Mutex;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, UdpSocket};
@@ -95,7 +96,7 @@ impl NameServer {
                 let Ok((length, from)) = datagrams.recv_from(&mut question).await else { continue };
                 let question = &question[..length];
                 if question[11] > 0 {
-                    seen.lock().unwrap().insert([question[0], question[1]]);
+                    seen.lock().insert([question[0], question[1]]);
                 }
                 let _ = answering.clone().wait_for(|is_answering| *is_answering).await;
                 if let Some((answer, delay)) =
@@ -283,7 +284,7 @@ async fn lookup_does_not_keep_an_answer() {
     let asked = Arc::new(Mutex::new(0));
     let server = NameServer::start(move |_, kind, _| match kind {
         A => {
-            let mut asked = asked.lock().unwrap();
+            let mut asked = asked.lock();
             *asked += 1;
             addresses(&[[10, 0, 0, *asked]])
         }
@@ -319,7 +320,7 @@ async fn lookups_of_one_name_at_the_same_time_share_their_queries() {
         "{found:?}"
     );
     // One for each address family.
-    assert_eq!(server.ids.lock().unwrap().len(), 2);
+    assert_eq!(server.ids.lock().len(), 2);
     assert_eq!(files.resolver.waiting("m1.test"), 0);
 }
 

@@ -1,8 +1,8 @@
 //! The list of all flags with their values and sources, for `etcdctl config show`.
 
 use config::Config;
+use config::Setting;
 use config::flag::Secret;
-use diagnosis::Setting;
 
 use super::env;
 use super::parse::{Source, Values};

@@ -12,9 +12,11 @@
 //! Lines are lost if the process is killed before they are written. Before the process ends by itself, it calls [`Queue::flush`].
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
+
+use locks::{Condvar, Mutex, MutexGuard};
 
 /// Limit on the lines in a queue: more than ten thousand usual lines.
 const BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -110,7 +112,7 @@ impl Queue {
         while state.lines.is_empty() {
             state.is_idle = true;
             self.drained.notify_all();
-            state = self.filled.wait(state).unwrap_or_else(PoisonError::into_inner);
+            state = self.filled.wait(state);
         }
         state.is_idle = false;
         state.len_bytes = 0;
@@ -124,8 +126,7 @@ impl Queue {
         while !state.is_idle || !state.lines.is_empty() {
             let done = self.done.load(Ordering::Relaxed);
             let left = deadline.saturating_duration_since(Instant::now()).min(STALL);
-            let waited = self.drained.wait_timeout(state, left);
-            let (next, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+            let (next, timeout) = self.drained.wait_timeout(state, left);
             let is_stalled = left < STALL || done == self.done.load(Ordering::Relaxed);
             if timeout.timed_out() && is_stalled {
                 return;
@@ -134,9 +135,9 @@ impl Queue {
         }
     }
 
-    /// Locks the state. Ignores poisoning: no code that holds the lock can panic halfway through a change.
+    /// Locks the state.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -7,9 +7,9 @@
 //! Upstream: zap's sampler with the settings of client/pkg/logutil/zap.go (3.5.30).
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::Mutex;
-use std::sync::PoisonError;
 use std::time::{Duration, SystemTime};
+
+use locks::Mutex;
 
 const SPAN: Duration = Duration::from_secs(1);
 /// The first lines of a span, which are all written.
@@ -41,7 +41,7 @@ impl Sampler {
         let mut hasher = DefaultHasher::new();
         (level, message).hash(&mut hasher);
         let index = usize::try_from(hasher.finish() % COUNTERS as u64).unwrap_or(0);
-        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = self.counters.lock();
         let Some(counter) = counters.get_mut(index) else { return true };
         // A clock that was set back begins a new span too.
         if now.duration_since(counter.begun).is_ok_and(|elapsed| elapsed < SPAN) {

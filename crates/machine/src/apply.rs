@@ -242,7 +242,7 @@ impl Machine {
         let is_allowed = || self.auth.snapshot().check_admin(caller).is_ok();
         let hashed = entry.hasher.and_then(|hasher| with_hash(op, entry.index, hasher, is_allowed));
         let op = hashed.as_ref().unwrap_or(op);
-        let rules = self.options.version.auth_rules();
+        let rules = crate::rules::auth_rules(self.options.version);
         if let Some(done) = self.auth.apply(entry.index, op, caller, rules, &mut self.writer) {
             applied.effects.extend(done.effect.map(Effect::Auth));
             let answered = done.outcome.map(|answer| self.answer(Response::Auth(answer)));

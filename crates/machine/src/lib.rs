@@ -38,21 +38,19 @@
 
 mod alarms;
 mod apply;
-mod behaviour;
 pub mod bootstrap;
 mod committed;
 mod fatal;
-pub mod ids;
 mod inspect;
 mod machine;
 pub mod membership;
 mod op_name;
 mod outcome;
 pub mod quota;
+mod rules;
 mod storage;
 mod suspension;
 pub mod v2;
-mod version;
 
 pub use alarms::{Alarms, Restriction, alarm_name};
 pub use apply::{PasswordHasher, ResponseMeter, StorageMigration, version_set_by, with_hash};
@@ -60,6 +58,7 @@ pub use committed::{
     Committed, DecodedRequest, Payload, decode_request, is_auth_request, is_key_change,
 };
 pub use fatal::{Fatal, OpenError};
+pub use ids;
 pub use inspect::{EntrySubject, entry_subject, oldest_version, v2_request};
 pub use machine::{
     Machine, Options, Received, Replaced, SharedLessor, check_download, check_small_buckets,
@@ -70,9 +69,10 @@ pub use mvcc::Loader;
 pub use op_name::op_name;
 pub use outcome::{Answer, Applied, Effect, Outcome, RequestError, Response};
 pub use quota::Quota;
+pub use rules::mvcc_rules;
 pub use storage::{OLDEST_STORAGE, put_storage_version, storage_version};
 pub use v2::{SharedV2, V2Outcome};
-pub use version::Version;
+pub use versions::Version;
 
 /// Parses a stored cluster version.
 pub(crate) fn parse_cluster_version(text: &str) -> Result<Version, OpenError> {

@@ -15,12 +15,13 @@
 //!
 //! So each read sees rows, revisions and permissions of one state. While both states exist, there are two key indexes in memory.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use backend::schema::{self as rows, meta};
 use backend::{View, Writer};
 use bytes::Bytes;
 use lease::{LeaseId, Lessor};
+use locks::{Mutex, MutexGuard};
 use mvcc::Store;
 use proto::raftpb;
 
@@ -136,7 +137,7 @@ impl Machine {
     ) -> Result<(Self, Option<mvcc::Compaction>), OpenError> {
         let backend = writer.reader();
         let content = Content::load(&options, &mut writer, snapshot)?;
-        let restored = Store::open_with(backend.clone(), options.version.mvcc_rules(), rows)?;
+        let restored = Store::open_with(backend.clone(), crate::mvcc_rules(options.version), rows)?;
         let mut lessor = Lessor::open(options.lease.clone(), &writer.view())?;
         attach(&mut lessor, &restored.attachments);
         let Content { auth, alarms, mut membership, membership_index, v2 } = content;
@@ -364,9 +365,9 @@ impl Machine {
     }
 }
 
-/// Locks the lessor. Each of its calls leaves it consistent, so a poisoned lock is safe to use.
+/// Locks the lessor.
 pub(crate) fn lock(lessor: &SharedLessor) -> MutexGuard<'_, Lessor> {
-    lessor.lock().unwrap_or_else(PoisonError::into_inner)
+    lessor.lock()
 }
 
 /// A state received with a raft snapshot, complete and checked, but not yet in use.

@@ -13,9 +13,10 @@
 //! Upstream: `server/etcdserver/server.go` (`publish`, `updateClusterVersionV2`, 3.5.30; `applyEntryNormal`, 3.4 to 3.6),
 //! `apply_v2.go` (3.5.36).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use locks::{Mutex, MutexGuard};
 use proto::etcdserverpb::Request;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use v2store::{Condition, Event, Expiry, Store};
@@ -47,9 +48,9 @@ impl SharedV2 {
         Self(Arc::new(Mutex::new(V2 { store, epoch: Duration::ZERO })))
     }
 
-    /// Locks the store. Each of its methods leaves it consistent, so a poisoned lock is safe to use.
+    /// Locks the store.
     pub fn lock(&self) -> MutexGuard<'_, V2> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Executes a request of a client.

@@ -5,9 +5,10 @@
 //! not reserve at all.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use locks::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// A size is above the largest reservation, so waiting does not help.
@@ -179,9 +180,8 @@ impl Pool {
         }
     }
 
-    /// No critical section can panic halfway, so a poisoned lock is safe to use.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

@@ -24,16 +24,14 @@ mod count;
 use std::{
     collections::BTreeMap,
     ops::ControlFlow,
-    sync::{
-        Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicI64, Ordering},
-    },
+    sync::atomic::{AtomicI64, Ordering},
 };
 
 use backend::{
     RowReader, Value, View,
     schema::{Revision, RowKey},
 };
+use locks::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::count::RecentCounts;
 use crate::{
@@ -114,17 +112,16 @@ impl Shared {
         self.compacted.store(revision, Ordering::Release);
     }
 
-    /// Every critical section leaves the index consistent or ends the process, so a poisoned lock is safe to use.
     pub(crate) fn content(&self) -> RwLockReadGuard<'_, Content> {
-        self.content.read().unwrap_or_else(PoisonError::into_inner)
+        self.content.read()
     }
 
     pub(crate) fn content_mut(&self) -> RwLockWriteGuard<'_, Content> {
-        self.content.write().unwrap_or_else(PoisonError::into_inner)
+        self.content.write()
     }
 
     pub(crate) fn hashes(&self) -> MutexGuard<'_, HashCache> {
-        self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hashes.lock()
     }
 
     /// The lowest revision that registered readers use.
@@ -133,7 +130,7 @@ impl Shared {
     }
 
     fn lock_pins(&self) -> MutexGuard<'_, BTreeMap<i64, usize>> {
-        self.pins.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pins.lock()
     }
 
     fn pin(&self, revision: i64) -> Pin<'_> {

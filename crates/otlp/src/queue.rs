@@ -1,8 +1,8 @@
 //! A bounded queue of ended spans that wait to be sent. Adding a span never blocks.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use locks::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::span::Record;
@@ -94,7 +94,7 @@ impl Queue {
 
     /// No code panics while it holds the lock, so poisoning can be ignored.
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

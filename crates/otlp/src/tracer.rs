@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 use std::num::{NonZeroU64, NonZeroU128};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use http::HeaderMap;
+use locks::{Mutex, MutexGuard};
 
 use crate::context::{Context, SpanId, TraceId};
 use crate::queue::Queue;
@@ -108,7 +109,7 @@ impl SpanEvents {
 
     /// No code panics while it holds the lock, so poisoning can be ignored.
     fn lock(&self) -> MutexGuard<'_, Vec<Event>> {
-        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+        self.events.lock()
     }
 }
 

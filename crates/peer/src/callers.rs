@@ -9,11 +9,12 @@
 //! member's server certificate.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::map_request;
+use locks::RwLock;
 
 use super::headers::{SERVER_FROM, parse_id, text};
 use super::{Dialler, Transport};
@@ -33,15 +34,13 @@ impl Callers {
         if let Some(ids) = &self.0
             && dialler.tls.as_ref().is_some_and(|tls| tls.has_allowed_name(socket))
         {
-            ids.write().unwrap_or_else(PoisonError::into_inner).insert(id);
+            ids.write().insert(id);
         }
     }
 
     /// Returns true if raft messages may be exchanged with this member over connections that are dialled here.
     pub(crate) fn admits(&self, id: u64) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|ids| ids.read().unwrap_or_else(PoisonError::into_inner).contains(&id))
+        self.0.as_ref().is_none_or(|ids| ids.read().contains(&id))
     }
 }
 
@@ -57,7 +56,7 @@ pub(crate) fn record(transport: &Arc<Transport>, routes: Router) -> Router {
         if let Some(id) = from.filter(|id| transport.read().get(*id).is_some())
             && let Some(ids) = &transport.shared.callers.0
         {
-            ids.write().unwrap_or_else(PoisonError::into_inner).insert(id);
+            ids.write().insert(id);
         }
         std::future::ready(request)
     }))

@@ -1,8 +1,9 @@
 //! The channels to another member, and the tasks that serve them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
+use locks::Mutex;
 use raft::{Body, Message, NodeId};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
@@ -174,7 +175,7 @@ impl Channels {
     }
 
     fn spawn_on(&self, task: impl Future<Output = ()> + Send + 'static, runtime: &Handle) {
-        let mut tasks = self.lock();
+        let mut tasks = self.tasks.lock();
         // Finished tasks stay in the set until they are joined.
         while tasks.try_join_next().is_some() {}
         tasks.spawn_on(task, runtime);
@@ -185,19 +186,15 @@ impl Channels {
         self.appends.stop();
         self.messages.stop();
         self.posts.close();
-        self.lock().abort_all();
+        self.tasks.lock().abort_all();
         tracing::info!(remote_peer_id = %self.id, "stopped remote peer");
     }
 
     /// Stops all channels and waits until their tasks have ended.
     pub(crate) async fn stopped(&self) {
         self.stop();
-        let mut tasks = std::mem::take(&mut *self.lock());
+        let mut tasks = std::mem::take(&mut *self.tasks.lock());
         while tasks.join_next().await.is_some() {}
-    }
-
-    fn lock(&self) -> MutexGuard<'_, JoinSet<()>> {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -16,6 +16,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use httpclient::{BodyError, SendError, read_body};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use locks::Mutex;
 use serving::descriptors::{Permit, Reserve};
 use tokio::time::timeout;
 
@@ -284,7 +285,7 @@ impl PeerClient {
 
     /// Closes all idle connections.
     pub(super) fn close_idle(&self) {
-        self.lock().clear();
+        self.idle.lock().clear();
     }
 
     /// Makes the next request to `url` prefer a direct connection, if the URL has a proxy.
@@ -292,21 +293,21 @@ impl PeerClient {
         let protocol = if url.is_secure() { Protocol::Https } else { Protocol::Http };
         let target = Target { protocol, host: url.host().to_owned(), port: url.port() };
         if url.socket_path().is_none() && self.dialler.proxies.report_failure(&target, reason) {
-            self.lock().remove(url);
+            self.idle.lock().remove(url);
         }
     }
 
     /// Closes the idle connections for which the reserve has no room, the oldest of each URL first.
     fn trim_idle(&self) {
         let Some(mut room) = self.reserve.as_ref().map(Reserve::available) else { return };
-        for kept in self.lock().values_mut() {
+        for kept in self.idle.lock().values_mut() {
             kept.drain(..kept.len().saturating_sub(room));
             room -= kept.len();
         }
     }
 
     fn take_idle(&self, url: &Url) -> Option<Connection> {
-        let mut idle = self.lock();
+        let mut idle = self.idle.lock();
         let kept = idle.get_mut(url)?;
         // Most recently used first, since that connection is least likely to be closed.
         while let Some((since, connection)) = kept.pop() {
@@ -321,7 +322,7 @@ impl PeerClient {
         if !connection.is_reusable() {
             return;
         }
-        let mut idle = self.lock();
+        let mut idle = self.idle.lock();
         for kept in idle.values_mut() {
             kept.retain(|(since, connection)| {
                 since.elapsed() < IDLE_FOR && connection.is_reusable()
@@ -332,10 +333,6 @@ impl PeerClient {
         if kept.len() < IDLE_MAX {
             kept.push((Instant::now(), connection));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Url, Vec<(Instant, Connection)>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

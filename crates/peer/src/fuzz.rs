@@ -3,7 +3,7 @@
 //! Each function treats arbitrary bytes as input from a peer and panics when a promise is broken. No sockets are used:
 //! requests go to the routes directly, databases to a simulated disk.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body as RequestBody;
@@ -11,6 +11,7 @@ use bytes::{Bytes, BytesMut};
 use http::{HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
+use locks::Mutex;
 use raft::codec::encode_message;
 use raft::{Body, Message, NodeId};
 use tokio::runtime::{Builder, Handle};
@@ -287,13 +288,13 @@ struct RecordingHost {
 
 impl RecordingHost {
     fn delivered(&self) -> Vec<Message> {
-        self.delivered.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.delivered.lock().clone()
     }
 }
 
 impl Host for RecordingHost {
     fn deliver(&self, message: Message) -> Delivery {
-        self.delivered.lock().unwrap_or_else(PoisonError::into_inner).push(message);
+        self.delivered.lock().push(message);
         Delivery::Taken
     }
 

@@ -75,8 +75,10 @@ mod urls;
 mod write_timeout;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Instant;
+
+use locks::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub use address::{Url, UrlError};
 use http::HeaderMap;
@@ -553,11 +555,11 @@ impl Transport {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Known> {
-        self.known.read().unwrap_or_else(PoisonError::into_inner)
+        self.known.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Known> {
-        self.known.write().unwrap_or_else(PoisonError::into_inner)
+        self.known.write()
     }
 }
 

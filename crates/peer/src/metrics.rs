@@ -3,8 +3,10 @@
 //! A member's channels hold its [`PeerFigures`]. They stay when the member is removed, like counters in Go.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use locks::Mutex;
 
 pub use metrics::{Buckets, Counter, Gauge, GaugeGuard, Histogram, MILLISECOND, SECOND};
 
@@ -117,15 +119,11 @@ impl Default for PeerTable {
 impl PeerTable {
     /// Returns a member's metrics, and creates them at the first call.
     pub fn of(&self, id: u64) -> Arc<PeerFigures> {
-        Arc::clone(self.lock().entry(id).or_default())
+        Arc::clone(self.peers.lock().entry(id).or_default())
     }
 
     /// Returns all metrics, sorted by member id.
     pub fn all(&self) -> Vec<(u64, Arc<PeerFigures>)> {
-        self.lock().iter().map(|(id, figures)| (*id, Arc::clone(figures))).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<PeerFigures>>> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock().iter().map(|(id, figures)| (*id, Arc::clone(figures))).collect()
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! Such a response's body never ends. [`Outgoing`] keeps track of the current connection, and [`super::stream_writer`] writes to it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use locks::Mutex;
 use raft::{Message, NodeId};
 
 use super::Host;
@@ -57,7 +58,7 @@ impl Outgoing {
 
     /// Queues a message. Returns it as an error if there is no connection.
     pub(crate) fn push(&self, message: Message) -> Result<Pushed, Message> {
-        let Some(connection) = self.lock().connection.clone() else { return Err(message) };
+        let Some(connection) = self.link.lock().connection.clone() else { return Err(message) };
         Ok(match connection.queue.push(message) {
             Ok(()) => Pushed::Queued(connection),
             // The connection closed in the meantime, so the message is lost like all others in its queue.
@@ -67,13 +68,13 @@ impl Outgoing {
 
     /// Returns true if the peer reads this stream.
     pub(crate) fn is_connected(&self) -> bool {
-        self.lock().connection.is_some()
+        self.link.lock().connection.is_some()
     }
 
     /// Opens the stream for a new connection, closes the older one, and returns the writer. `None` if the stream is stopped.
     pub(crate) fn attach(self: &Arc<Self>) -> Option<StreamWriter> {
         let connection = Arc::new(Connection::new(Queue::new(QUEUE_MESSAGES, self.queue_bytes)));
-        let mut link = self.lock();
+        let mut link = self.link.lock();
         if link.is_stopped {
             return None;
         }
@@ -101,7 +102,7 @@ impl Outgoing {
 
     /// Closes the connection and refuses new ones.
     pub(crate) fn stop(&self) {
-        let mut link = self.lock();
+        let mut link = self.link.lock();
         link.is_stopped = true;
         let connection = link.connection.take();
         drop(link);
@@ -117,7 +118,7 @@ impl Outgoing {
 
     /// Called when a connection has closed. If it was the current one, messages may be lost.
     pub(crate) fn lost(&self, connection: &Arc<Connection>) {
-        let mut link = self.lock();
+        let mut link = self.link.lock();
         if !link.connection.as_ref().is_some_and(|current| Arc::ptr_eq(current, connection)) {
             return;
         }
@@ -133,9 +134,5 @@ impl Outgoing {
             remote_peer_id = %self.peer,
             "lost TCP streaming connection with remote peer"
         );
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Link> {
-        self.link.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use locks::Mutex;
 use rustix::event::epoll::{self, CreateFlags, EventData, EventFlags};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
@@ -104,7 +104,7 @@ impl Poller {
             Err(Errno::INTR) => return Ok(polled),
             Err(error) => return Err(error.into()),
         };
-        let mut ready = lock(&self.ready);
+        let mut ready = self.ready.lock();
         for event in events {
             let flags = event.flags;
             let is_closed = flags.intersects(EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR);
@@ -140,13 +140,13 @@ impl Poller {
     /// Reads a limited amount from each readable stream, and gives the messages to [`Host::deliver`](crate::Host::deliver). Returns true
     /// if data may be left: no event announces that, so call this again.
     pub fn read_ready(&self) -> bool {
-        let mut streams = lock(&self.streams);
+        let mut streams = self.streams.lock();
         let mut batch = std::mem::take(&mut streams.batch);
-        batch.append(&mut lock(&self.ready));
+        batch.append(&mut self.ready.lock());
         batch.retain(|ready| streams.read(*ready));
         let is_left = !batch.is_empty();
         for ready in batch.drain(..) {
-            add_once(&mut lock(&self.ready), ready);
+            add_once(&mut self.ready.lock(), ready);
         }
         streams.batch = batch;
         is_left
@@ -157,7 +157,7 @@ impl Poller {
         &self,
         stream: StreamReader,
     ) -> io::Result<(Registration<'_>, oneshot::Receiver<ReadError>)> {
-        let mut streams = lock(&self.streams);
+        let mut streams = self.streams.lock();
         streams.last_token += 1;
         let token = streams.last_token;
         let interest = EventFlags::IN | EventFlags::RDHUP | EventFlags::ET;
@@ -171,7 +171,7 @@ impl Poller {
     }
 
     fn mark_readable(&self, token: u64) {
-        add_once(&mut lock(&self.ready), Ready { token, is_closed: false });
+        add_once(&mut self.ready.lock(), Ready { token, is_closed: false });
         self.wake();
     }
 }
@@ -201,7 +201,7 @@ impl Registration<'_> {
     /// Reads the stream on the calling thread.
     pub(crate) fn read_now(&self) {
         let ready = Ready { token: self.token, is_closed: false };
-        if lock(&self.poller.streams).read(ready) {
+        if self.poller.streams.lock().read(ready) {
             self.poller.mark_readable(self.token);
         }
     }
@@ -210,7 +210,7 @@ impl Registration<'_> {
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
         // Closing the socket removes it from the epoll.
-        lock(&self.poller.streams).open.remove(&self.token);
+        self.poller.streams.lock().open.remove(&self.token);
     }
 }
 
@@ -218,9 +218,4 @@ fn add_once(list: &mut Vec<Ready>, ready: Ready) {
     if !list.contains(&ready) {
         list.push(ready);
     }
-}
-
-/// Ignores poisoning: a panic while reading stops the member.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,10 +12,11 @@
 //! connections and over its snapshot connections, which it configures differently. Here both kinds come from the same dialler,
 //! with the same limits and TLS settings, so a second probe would show nothing new. The log uses the name of the first.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use http::StatusCode;
+use locks::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep};
 
 use super::client::{CallError, Question};
@@ -148,7 +149,7 @@ impl Prober {
 
     /// Returns the results so far.
     pub(crate) fn health(&self) -> Health {
-        self.lock().clone()
+        self.health.lock().clone()
     }
 
     /// Runs until the caller aborts it, which happens when the peer is removed.
@@ -179,10 +180,10 @@ impl Prober {
         let url = self.urls.pick();
         let start = Instant::now();
         match self.ask(&url.to_string()).await {
-            Ok(theirs) => self.lock().answered(start.elapsed(), now(), theirs),
+            Ok(theirs) => self.health.lock().answered(start.elapsed(), now(), theirs),
             Err(error) => {
                 self.urls.failed(&url);
-                self.lock().failed(error.to_string());
+                self.health.lock().failed(error.to_string());
             }
         }
     }
@@ -221,10 +222,6 @@ impl Prober {
             );
         }
         if health.is_well { CHECK_INTERVAL } else { RECHECK_INTERVAL }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Health> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -6,9 +6,9 @@
 //! not: raft never repeats one, and the member limits those that its clients have in progress.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
+use locks::Mutex;
 use raft::{Body, Message};
 
 use super::codec::estimated_bytes;
@@ -68,7 +68,7 @@ impl Queue {
 
     /// Queues the message.
     pub(crate) fn push(&self, message: Message) -> Result<(), Refused> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.is_closed {
             return Err(Refused::Closed);
         }
@@ -97,7 +97,7 @@ impl Queue {
 
     /// Moves messages to `batch` until they have about `bytes_max` bytes. Returns true if none are left.
     pub(crate) fn take_batch(&self, bytes_max: usize, batch: &mut Vec<Message>) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut bytes = 0;
         while bytes < bytes_max
             && let Some(message) = state.pop()
@@ -111,7 +111,7 @@ impl Queue {
     /// Waits for one message; `None` when the queue is closed.
     pub(crate) async fn take_one(&self) -> Option<Message> {
         std::future::poll_fn(|context| {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             let message = state.pop();
             if message.is_some() || state.is_closed {
                 return Poll::Ready(message);
@@ -125,24 +125,19 @@ impl Queue {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.lock().is_closed
+        self.state.lock().is_closed
     }
 
     /// Closes the queue: drops queued messages, refuses new ones, and wakes waiting tasks. Returns the number of dropped
     /// messages.
     pub(crate) fn close(&self) -> usize {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.is_closed = true;
         let dropped = (std::mem::take(&mut state.urgent), std::mem::take(&mut state.bulk));
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
         wake_all(waiting);
         dropped.0.len() + dropped.1.len()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        // The lock cannot be poisoned: no code that panics runs while it is held.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -10,10 +10,11 @@
 //! caller falls back to etcd's `/leases` request, which handles errors and retries. After a failed request (the leader is etcd, slow or
 //! gone), batching to that leader pauses for ten seconds. Each queued renewal belongs to a client request, which bounds the queue.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use locks::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::{PeerClient, Question};
@@ -83,7 +84,7 @@ impl Renewals {
     pub async fn renew(self: &Arc<Self>, url: &str, id: i64, limit: Duration) -> Option<i64> {
         let (sender, ttl) = oneshot::channel();
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if state.url != url {
                 (state.url, state.failed) = (url.to_owned(), None);
             } else if state.failed.is_some_and(|failed| failed.elapsed() < PAUSE) {
@@ -100,7 +101,7 @@ impl Renewals {
     async fn send_waiting(self: Arc<Self>, limit: Duration) {
         while let Ok(permit) = Arc::clone(&self.in_flight).acquire_owned().await {
             let (url, batch) = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if state.waiting.is_empty() {
                     state.is_sending = false;
                     return;
@@ -135,15 +136,11 @@ impl Renewals {
 
     /// Makes all callers send requests of their own, unless the leader has changed meanwhile.
     fn pause(&self, url: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.url == url {
             state.failed = Some(Instant::now());
             state.waiting.clear();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -23,6 +23,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use locks::{Mutex, MutexGuard};
 use serving::descriptors::Reserve;
 use serving::{Admission, BoundSocket, Gate, Ticket, tls_handshake};
 use tls::{Acceptor, Socket};
@@ -172,7 +173,7 @@ impl Waiting {
     }
 
     fn lock(&self) -> MutexGuard<'_, WaitingList> {
-        self.list.lock().unwrap_or_else(PoisonError::into_inner)
+        self.list.lock()
     }
 }
 
@@ -247,7 +248,7 @@ async fn connection(
             own_ticket.protect();
         }
         // The first request has arrived, so the connection no longer counts as waiting.
-        drop(place.lock().unwrap_or_else(PoisonError::into_inner).take());
+        drop(place.lock().take());
         let (mut routes, take_over) = (routes.clone(), take_over.clone());
         async move {
             // No need for `poll_ready`: a router is always ready.

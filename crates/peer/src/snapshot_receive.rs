@@ -12,13 +12,14 @@
 //! the key index, so the installation does not read the file again.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use backend::Download;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
+use locks::Mutex;
 use raft::{LogIndex, Message};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -196,7 +197,7 @@ fn store(
         }
     };
     let len_bytes = download.len_bytes();
-    let _finishing = shared.receiving.finishing.lock().unwrap_or_else(PoisonError::into_inner);
+    let _finishing = shared.receiving.finishing.lock();
     let downloaded = download.keep().map_err(write_failed(shared, index))?;
     if downloaded.is_first_copy() {
         shared.host.downloaded(index, rows);

@@ -10,8 +10,10 @@
 //! proves nothing about the other channels either: an old POST may fail after the peer has restarted and opened its streams.
 
 use std::fmt::Display;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use locks::{Mutex, MutexGuard};
 
 use super::metrics::PeerFigures;
 
@@ -145,7 +147,7 @@ impl Status {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -162,7 +164,7 @@ impl LogThrottle {
 
     /// Returns `None` if no line is due. Otherwise returns the number of calls since the last line, including this one.
     pub(crate) fn is_due(&self) -> Option<u64> {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         last.1 += 1;
         if last.0.is_some_and(|at| at.elapsed() < Self::INTERVAL) {
             return None;

@@ -10,11 +10,12 @@
 use std::future::poll_fn;
 use std::io::{self, Write as _};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::{BufMut as _, BytesMut};
+use locks::{Mutex, MutexGuard};
 use raft::Message;
 use tokio::io::{AsyncRead as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use tokio::sync::Notify;
@@ -53,7 +54,7 @@ impl Connection {
 
     /// Writes the queued messages, or wakes the task to do so. Never waits, so any thread may call it.
     pub(crate) fn write_queued(&self) {
-        let is_written = self.output.try_lock().is_ok_and(|mut output| {
+        let is_written = self.output.try_lock().is_some_and(|mut output| {
             output.as_mut().is_some_and(|output| output.try_write(&self.queue))
         });
         if !is_written {
@@ -69,7 +70,7 @@ impl Connection {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Output>> {
-        self.output.lock().unwrap_or_else(PoisonError::into_inner)
+        self.output.lock()
     }
 
     fn with_output<T>(&self, act: impl FnOnce(&mut Output) -> T) -> T {

@@ -1,7 +1,8 @@
 //! The URLs of a peer. After a failure, the next URL is used.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use locks::Mutex;
 
 use super::{Url, UrlError};
 
@@ -26,28 +27,24 @@ impl Urls {
     /// # Errors
     /// A URL is invalid, or the list is empty. The old URLs stay.
     pub(crate) fn update(&self, urls: &[String]) -> Result<(), UrlError> {
-        *self.lock() = parse(urls)?;
+        *self.rotation.lock() = parse(urls)?;
         Ok(())
     }
 
     /// Returns the URL in use.
     pub(crate) fn pick(&self) -> Url {
-        self.lock().0.clone()
+        self.rotation.lock().0.clone()
     }
 
     /// Reports a failure at `url`. If that URL is still in use, the next one replaces it.
     pub(crate) fn failed(&self, url: &Url) {
-        let mut rotation = self.lock();
+        let mut rotation = self.rotation.lock();
         let (current, others) = &mut *rotation;
         if current == url
             && let Some(next) = others.pop_front()
         {
             others.push_back(std::mem::replace(current, next));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Url, VecDeque<Url>)> {
-        self.rotation.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

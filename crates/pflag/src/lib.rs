@@ -20,6 +20,7 @@ pub mod completion;
 mod exit;
 mod help;
 mod parse;
+mod setting;
 mod values;
 
 pub use command::{
@@ -28,6 +29,7 @@ pub use command::{
 pub use exit::{Exit, Failure};
 pub use help::usages;
 pub use parse::{Error, parse, positional};
+pub use setting::Setting;
 pub use values::Flags;
 
 /// A flag in a program's table.

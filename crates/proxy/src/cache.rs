@@ -23,9 +23,9 @@
 //! transactions are not cached.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use locks::{Mutex, MutexGuard};
 use memory::Limits;
 use prost::Message as _;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -125,7 +125,7 @@ impl Cache {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Returns the cached response to a request, if there is one.

@@ -7,12 +7,13 @@
 //! "not implemented".
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::retry::Policy;
 use client::{Client, range_of_prefix};
+use locks::Mutex;
 use proto::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, RangeRequest, WatchCreateRequest,
 };
@@ -49,7 +50,7 @@ impl MemberList {
         if self.advertised.is_empty() {
             return None;
         }
-        let proxies = self.proxies.lock().unwrap_or_else(PoisonError::into_inner);
+        let proxies = self.proxies.lock();
         let mut members: Vec<Member> = proxies.values().cloned().collect();
         if members.is_empty() {
             members.push(member(host_name(), self.advertised.clone()));
@@ -95,7 +96,7 @@ async fn follow_once(
     range_end: Bytes,
     proxies: &Proxies,
 ) -> client::Result<()> {
-    let lock = || proxies.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || proxies.lock();
     let request =
         RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
     let found = client.range(request).await?;

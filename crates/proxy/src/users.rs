@@ -4,10 +4,11 @@
 //! or that the bounded table has forgotten, shares only with itself. The table never says that a token is valid: members do.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use client::retry::Policy;
+use locks::Mutex;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 use rpc::etcdserverpb::auth_client::AuthClient;
 use tonic::Status;
@@ -46,7 +47,7 @@ impl std::fmt::Debug for Users {
 
 impl Users {
     pub(crate) fn principal(&self, token: Bytes) -> Principal {
-        let user = self.lock().iter().find_map(|users| users.get(&token)).cloned();
+        let user = self.generations.lock().iter().find_map(|users| users.get(&token)).cloned();
         user.map_or(Principal::Token(token), Principal::User)
     }
 
@@ -54,15 +55,11 @@ impl Users {
         if token.is_empty() || token.len() + user.len() > ENTRY_BYTES_MAX {
             return;
         }
-        let [newer, older] = &mut *self.lock();
+        let [newer, older] = &mut *self.generations.lock();
         if newer.len() == TOKENS_MAX {
             *older = std::mem::take(newer);
         }
         newer.insert(Bytes::copy_from_slice(token.as_bytes()), user);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, [HashMap<Bytes, String>; 2]> {
-        self.generations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

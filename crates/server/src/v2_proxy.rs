@@ -18,7 +18,7 @@ use std::fs;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::extract::Request;
@@ -26,6 +26,7 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
+use locks::{Mutex, MutexGuard};
 use peer::{CallError, Dialler, PeerClient, Question};
 use serde::{Deserialize, Serialize};
 use serving::Admission;
@@ -232,7 +233,7 @@ impl V2Proxy {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Endpoint>> {
-        self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
+        self.endpoints.lock()
     }
 
     /// Returns the client URLs of the members that answered last time.

@@ -9,9 +9,10 @@
 
 use std::os::fd::AsRawFd as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use locks::Mutex;
 use tls::Socket;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -236,7 +237,7 @@ struct Throttle(Mutex<Option<Instant>>);
 impl Throttle {
     /// Returns true if a warning may be logged now.
     fn is_due(&self, now: Instant) -> bool {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let is_due = last.is_none_or(|last| now.duration_since(last) >= WARNING_INTERVAL);
         if is_due {
             *last = Some(now);

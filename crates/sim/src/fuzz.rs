@@ -4,7 +4,7 @@
 //! protobuf message of that length. A member that emulates this version decodes, validates and executes each request. If the top
 //! bit of the kind is set, it skips the validation, as for a log entry from another member, which may have been less strict.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -108,7 +108,7 @@ impl Member {
     }
 
     fn rules(&self) -> mvcc::Rules {
-        self.version.mvcc_rules()
+        machine::mvcc_rules(self.version)
     }
 
     /// Executes a request. Returns an error if it would stop a real member.
@@ -246,7 +246,7 @@ fn visible_state(machine: &Machine) -> VisibleState {
     };
     let keys = machine.reader().range(&everything).ok();
     let lessor = machine.lessor();
-    let lessor = lessor.lock().unwrap_or_else(PoisonError::into_inner);
+    let lessor = lessor.lock();
     let mut leases = Vec::new();
     // As in etcd, a lease with a negative id does not survive a restart.
     for id in lessor.leases().into_iter().filter(|id| id.0 >= 0) {

@@ -3,13 +3,14 @@
 //! [`Solo`] runs the same [`stages`] as the server. Its caller decides when the committer continues.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use backup::Tap;
 use bootstrap::{Beginning, Dirs, FoundingOptions, Origin};
 use bytes::Bytes;
 use lease::Lessor;
+use locks::MutexGuard;
 use machine::{Machine, Version};
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request;
@@ -521,7 +522,7 @@ impl Solo {
     }
 }
 
-/// Locks the lessor. Ignores poisoning.
-pub(crate) fn lock(lessor: &std::sync::Mutex<Lessor>) -> MutexGuard<'_, Lessor> {
-    lessor.lock().unwrap_or_else(PoisonError::into_inner)
+/// Locks the lessor.
+pub(crate) fn lock(lessor: &locks::Mutex<Lessor>) -> MutexGuard<'_, Lessor> {
+    lessor.lock()
 }

@@ -22,10 +22,11 @@ mod repair;
 mod space_alarms;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use locks::{Mutex, MutexGuard};
 use machine::{Effect, Machine};
 use prost::Message as _;
 use proto::etcdserverpb::AlarmType;
@@ -544,5 +545,5 @@ fn conf_change(
 
 /// Locks the lessor. Its calls leave it whole, so the panic of another thread says nothing about it.
 fn lock(lessor: &Mutex<lease::Lessor>) -> MutexGuard<'_, lease::Lessor> {
-    lessor.lock().unwrap_or_else(PoisonError::into_inner)
+    lessor.lock()
 }

@@ -177,7 +177,7 @@ mod tests {
         let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
         let (mut writer, reader) =
             backend::open(&vfs::sim::SimDisk::new().dir(), &options).unwrap();
-        let rules = machine::Version::EMULATED[0].mvcc_rules();
+        let rules = machine::mvcc_rules(machine::Version::EMULATED[0]);
         let mut store = mvcc::Store::open(reader, rules).unwrap().store;
         Scheduler::new(Some(store.compact(&mut writer, 1).unwrap()))
     }

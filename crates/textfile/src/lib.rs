@@ -9,7 +9,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+
+use locks::Mutex;
 
 /// The byte-order mark.
 pub const BOM: &str = "\u{feff}";
@@ -42,7 +43,7 @@ pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
         return read_limited(file, bytes_max);
     };
     // Under the lock, so that two readers do not each get a part.
-    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut pipes = PIPES.lock();
     let (bytes, last) =
         (read_limited(file, bytes_max)?, pipes.entry((pipe.dev(), pipe.ino())).or_default());
     if !bytes.is_empty() {

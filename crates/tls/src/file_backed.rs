@@ -5,7 +5,9 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use locks::Mutex;
 
 use crate::{Error, pem};
 
@@ -44,7 +46,7 @@ impl<T> FileBacked<T> {
     /// # Errors
     /// The files have never been usable.
     pub(crate) fn get(&self) -> Result<Arc<T>, Error> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let result = self.reload(&mut state);
         let text = result.as_ref().err().map(Error::to_string);
         if text.is_some() && text != state.error && state.loaded.is_some() {
@@ -60,7 +62,7 @@ impl<T> FileBacked<T> {
 
     /// Returns why the last [`FileBacked::get`] could not use the current files.
     pub(crate) fn error(&self) -> Option<String> {
-        self.lock().error.clone()
+        self.state.lock().error.clone()
     }
 
     fn reload(&self, state: &mut State<T>) -> Result<Arc<T>, Error> {
@@ -82,10 +84,6 @@ impl<T> FileBacked<T> {
 
     fn stamps(&self) -> Result<Vec<Stamp>, Error> {
         self.files.iter().map(|path| stamp(path)).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

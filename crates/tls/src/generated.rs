@@ -21,9 +21,9 @@ use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use locks::Mutex;
 use rcgen::{
     CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose,
     PKCS_ECDSA_P521_SHA512,
@@ -56,7 +56,7 @@ pub struct Generated {
 static OWNED: Mutex<BTreeSet<std::path::PathBuf>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn is_owned(pair: &Pair) -> bool {
-    OWNED.lock().unwrap_or_else(PoisonError::into_inner).contains(&pair.certificate)
+    OWNED.lock().contains(&pair.certificate)
 }
 
 /// Returns the certificate in a folder. If there is none, generates one for the hosts, which is valid for this many years.
@@ -71,7 +71,7 @@ pub fn generate(folder: &Path, hosts: &[String], years: u32) -> Result<Generated
     }
     let pair = Pair { certificate: folder.join("cert.pem"), key: folder.join("key.pem") };
     let (certificate, key) = (read_complete(&pair.certificate)?, read_complete(&pair.key)?);
-    OWNED.lock().unwrap_or_else(PoisonError::into_inner).insert(pair.certificate.clone());
+    OWNED.lock().insert(pair.certificate.clone());
     let has_new_key = key.is_none();
     let signer = match (certificate, key) {
         (Some(_), Some(_)) => return Ok(Generated { pair, is_new: false, has_new_key }),
@@ -125,7 +125,7 @@ pub(crate) fn renew_if_due(pair: &Pair, current: &Certificate) -> bool {
     if !is_due(current) {
         return false;
     }
-    let mut failed = FAILED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut failed = FAILED.lock();
     if failed.is_none_or(|at| at.elapsed() >= RENEWAL_DELAY)
         && let Err(error) = renew(pair)
     {

@@ -17,8 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use locks::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
 use crate::file::MapInner;
@@ -57,7 +58,7 @@ impl DirNode {
     }
 
     fn names(&self) -> MutexGuard<'_, BTreeMap<String, Option<Node>>> {
-        lock(&self.names)
+        self.names.lock()
     }
 
     /// Finds a name, and remembers the file or directory below, so that all handles of it are of one node.
@@ -227,7 +228,7 @@ impl FileNode {
     }
 
     fn state(&self) -> MutexGuard<'_, FileState> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     fn read(&self, state: &FileState, buf: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -453,11 +454,6 @@ impl File for OverlayFile {
         self.node.read(&state, &mut bytes, 0)?;
         Ok(Map { inner: MapInner::Frozen(bytes.into()) })
     }
-}
-
-/// Locks a mutex. No code panics while it holds one of these, so the value behind a poisoned lock is still valid.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -23,8 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use locks::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
 use crate::file::MapInner;
@@ -186,7 +187,7 @@ impl SimDisk {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // A panic in a test thread has the same effect on the disk as a kill: its state stays valid.
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shared.lock()
     }
 
     /// Returns the root directory.

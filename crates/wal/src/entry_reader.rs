@@ -6,8 +6,9 @@
 //! A reader remembers where it stopped, so that it reads a long range only once. It never waits for the writer, and keeps no file open.
 
 use std::ops::RangeInclusive;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use locks::Mutex;
 use proto::{raftpb, walpb};
 use vfs::{Dir, OpenMode};
 
@@ -33,7 +34,7 @@ pub(crate) struct Tail(Arc<Mutex<Option<(u64, Position)>>>);
 
 impl Tail {
     pub(crate) fn set(&self, next_index: u64, position: Position) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((next_index, position));
+        *self.0.lock() = Some((next_index, position));
     }
 }
 
@@ -52,7 +53,7 @@ impl EntryReader {
 
     /// Makes the reading of later entries independent of the records that the log has now, which may be damaged.
     pub fn skip_written(&mut self) {
-        self.skipped = *self.tail.0.lock().unwrap_or_else(PoisonError::into_inner);
+        self.skipped = *self.tail.0.lock();
     }
 
     /// Returns the entries of `term` from `first` to `last`, or fewer once they have `max_bytes`. They must be committed and durable.

@@ -8,9 +8,10 @@
 //! Upstream: server/storage/wal/file_pipeline.go (3.5.30). Differs: the caller provides the thread, and a file left by
 //! an earlier process is emptied first, since its content could otherwise follow the first records of the new segment.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use locks::Mutex;
 use vfs::{Dir, File, Lock, OpenMode};
 
 use crate::Error;
@@ -64,7 +65,7 @@ impl Preallocator {
     ///
     /// After an error (a full disk, say) the log stays usable: the next cut tries again.
     pub fn run(&self) -> Result<(), Error> {
-        let mut slot = self.lock();
+        let mut slot = self.slot.lock();
         if self.next_bytes() < self.segment_bytes && !slot.is_closed {
             self.remove(&mut slot)?;
             self.next_bytes.store(self.segment_bytes, Ordering::Relaxed);
@@ -112,7 +113,7 @@ impl Preallocator {
 
     /// Returns the reserved file, and creates it now if there is none.
     pub(crate) fn take(&self) -> Result<Reserved, Error> {
-        let mut slot = self.lock();
+        let mut slot = self.slot.lock();
         self.next_bytes.store(0, Ordering::Relaxed);
         match slot.ready.take() {
             Some(reserved) => Ok(reserved),
@@ -122,7 +123,7 @@ impl Preallocator {
 
     /// Returns the reserved file, if there is one.
     pub(crate) fn take_ready(&self) -> Option<Reserved> {
-        self.lock().ready.take().inspect(|_| self.next_bytes.store(0, Ordering::Relaxed))
+        self.slot.lock().ready.take().inspect(|_| self.next_bytes.store(0, Ordering::Relaxed))
     }
 
     /// Removes the reserved files of a killed process. The caller holds the lock of the last segment, so no running
@@ -145,12 +146,12 @@ impl Preallocator {
 
     /// Removes the reserved file, because its space is needed for something else. Returns whether there was one.
     pub fn release(&self) -> Result<bool, Error> {
-        self.remove(&mut self.lock())
+        self.remove(&mut self.slot.lock())
     }
 
     /// Frees `bytes` of the reserved file, or all of it if less than a step would remain. Returns whether there was one.
     pub fn shrink(&self, bytes: u64) -> Result<bool, Error> {
-        let mut slot = self.lock();
+        let mut slot = self.slot.lock();
         let needed_bytes = bytes.saturating_add(self.step_bytes());
         let Some(next) = slot.ready.as_mut().filter(|next| next.len_bytes >= needed_bytes) else {
             return self.remove(&mut slot);
@@ -173,7 +174,7 @@ impl Preallocator {
 
     /// Removes the reserved file, and reserves no more.
     pub(crate) fn close(&self) -> Result<(), Error> {
-        self.lock().is_closed = true;
+        self.slot.lock().is_closed = true;
         self.release().map(drop)
     }
 
@@ -214,10 +215,5 @@ impl Preallocator {
 
     fn path(&self, name: &str) -> String {
         self.dir.path().join(name).display().to_string()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Slot> {
-        // A panic while reserving leaves the slot empty, which is a valid state.
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -8,8 +8,9 @@
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use locks::{Mutex, MutexGuard};
 use proto::walpb;
 use vfs::{Dir, OpenMode};
 
@@ -50,11 +51,11 @@ impl Scrubber {
     }
 
     pub(crate) fn set_end(&self, end: End) {
-        *self.end.lock().unwrap_or_else(PoisonError::into_inner) = end;
+        *self.end.lock() = end;
     }
 
     pub(crate) fn lock_replacement(&self) -> MutexGuard<'_, Option<Replacement>> {
-        self.replacement.lock().unwrap_or_else(PoisonError::into_inner)
+        self.replacement.lock()
     }
 
     /// Asks the writer to replace all present segments, unless a replacement is in progress.
@@ -71,7 +72,7 @@ impl Scrubber {
     /// Begins a pass over the records that are durable now. Touches no file.
     #[must_use]
     pub fn begin(&self) -> Scrub {
-        let end = *self.end.lock().unwrap_or_else(PoisonError::into_inner);
+        let end = *self.end.lock();
         Scrub { dir: Arc::clone(&self.dir), end, names: None, current: None, chain: 0 }
     }
 }

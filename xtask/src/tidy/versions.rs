@@ -6,12 +6,12 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 /// The file with the table.
-const TABLE: &str = "crates/machine/src/behaviour.rs";
+const TABLE: &str = "crates/versions/src/behaviour.rs";
 
 /// Files and folders that may compare minor versions.
 const EXEMPT: &[&str] = &[
     TABLE,
-    "crates/machine/src/version.rs",
+    "crates/versions/src/lib.rs",
     // Each has a function that takes a minor version, for callers without the table. The member does not use them.
     "crates/mvcc/src/rules.rs",
     "crates/rpc/src/errors.rs",

@@ -6,7 +6,7 @@
 //! Error responses are reduced to their code, since servers echo the access key and the signed headers, including the session token.
 
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
@@ -16,6 +16,7 @@ use http::header::{HOST, USER_AGENT};
 use http::{HeaderValue, Method, Response, Uri};
 use http_body_util::BodyExt as _;
 use httpclient::{Address, Connection, Dialler, HeaderCase, Proxy, Server};
+use locks::Mutex;
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
@@ -98,7 +99,7 @@ impl Transport {
             request.headers_mut().entry(http::header::CONTENT_LENGTH).or_insert(len.into());
         }
 
-        let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let idle = self.idle.lock().pop();
         let idle = idle.filter(|idle| {
             idle.origin == origin
                 && idle.since.elapsed() < IDLE_MAX
@@ -121,7 +122,7 @@ impl Transport {
         });
         let body = httpclient::read_body(body, 2 * PIECE_BYTES).await;
         let body = body.map_err(|error| failure(HttpErrorKind::Interrupted, error))?;
-        let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut idle = self.idle.lock();
         idle.retain(|idle| idle.since.elapsed() < IDLE_MAX);
         idle.truncate(READ_AHEAD_MAX - 1);
         idle.push(Idle { origin, since: Instant::now(), connection });

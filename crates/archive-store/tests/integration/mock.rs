@@ -1,7 +1,8 @@
 //! An HTTP server on loopback whose responses a test chooses.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use locks::Mutex;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
 };
@@ -48,7 +49,7 @@ impl Mock {
 
     /// Returns the heads of all requests so far.
     pub(crate) fn heads(&self) -> Vec<String> {
-        self.heads.lock().unwrap().clone()
+        self.heads.lock().clone()
     }
 
     /// Returns the variables for this server with static credentials.
@@ -83,7 +84,7 @@ async fn serve(
         }
         let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
         stream.read_exact(&mut vec![0; len.map_or(0, |len| len.parse().unwrap())]).await.ok()?;
-        heads.lock().unwrap().push(head.clone());
+        heads.lock().push(head.clone());
         stream.write_all(respond(&head).as_bytes()).await.ok()?;
         stream.flush().await.ok()?;
     }

@@ -3,9 +3,9 @@
 //! A caller notes the token's generation before it sends a request. If the server refuses the token, the caller logs in only if that
 //! generation is still the latest, and otherwise takes the result of the login that has replaced it.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use locks::{Mutex, MutexGuard};
 use proto::etcdserverpb::AuthenticateRequest;
 use tonic::Code;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -36,7 +36,7 @@ impl Login {
     }
 
     fn last(&self) -> MutexGuard<'_, Outcome> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 }
 

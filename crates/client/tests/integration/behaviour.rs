@@ -3,9 +3,10 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use locks::Mutex;
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::mvccpb::{Event, KeyValue};
@@ -42,7 +43,7 @@ struct State {
 
 impl Fake {
     fn with<T>(&self, look: impl FnOnce(&mut State) -> T) -> T {
-        look(&mut self.state.lock().unwrap())
+        look(&mut self.state.lock())
     }
 
     fn call<T, Q>(&self, request: &Request<Q>, answer: T) -> Answer<T> {

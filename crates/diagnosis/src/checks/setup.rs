@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use machine::Version;
+use versions::Version;
 
 use super::Severity::{Critical, Warning};
 use super::{Check, Cluster, Diagnosis, Member, labels, span};

@@ -106,7 +106,7 @@ impl Mock {
                     let Ok(byte) = stream.read_u8().await else { break };
                     head.push(char::from(byte));
                 }
-                seen.lock().unwrap().push(head);
+                seen.lock().push(head);
                 let _ = stream.write_all(response.as_bytes()).await;
                 open.push(stream);
             }
@@ -147,7 +147,7 @@ async fn proxy_gets_a_tunnel_request_or_the_whole_url_with_credentials() {
         let proxy = Mock::start(response).await;
         let proxies = proxies_at(proxy.port);
         let route = dial(&proxies, protocol, port).await.unwrap();
-        let head = proxy.heads.lock().unwrap()[0].clone();
+        let head = proxy.heads.lock()[0].clone();
         assert!(head.starts_with(&line), "{head}");
         assert!(head.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{head}");
         // The server behind a tunnel must not get the credentials.
@@ -180,7 +180,7 @@ async fn dial_falls_back_when_the_proxy_hangs_refuses_or_fails() {
             assert_eq!(proxies.bypassed().len(), 1);
         }
     }
-    assert!(server.heads.lock().unwrap().iter().all(|head| !head.contains("Proxy-")));
+    assert!(server.heads.lock().iter().all(|head| !head.contains("Proxy-")));
 }
 
 #[tokio::test]

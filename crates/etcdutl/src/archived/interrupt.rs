@@ -2,8 +2,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use locks::Mutex;
 use pflag::Failure;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -25,7 +26,7 @@ impl RemoveOnSignal {
         let handle = move || {
             for (count, signal) in signals.forever().enumerate() {
                 // The lock keeps the command from using a directory that is half removed.
-                let dir = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let dir = shared.lock();
                 match &*dir {
                     Some(dir) => remove(dir),
                     None if count == 0 => {
@@ -45,7 +46,7 @@ impl RemoveOnSignal {
 
 impl Drop for RemoveOnSignal {
     fn drop(&mut self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.lock() = None;
     }
 }
 

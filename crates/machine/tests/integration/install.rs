@@ -121,7 +121,7 @@ fn snapshot_install_takes_over_all_state() {
     assert_eq!(follower.machine.conf_state(), leader.machine.conf_state());
     // Existing handles see the new content.
     assert_eq!(reader.current_revision(), 4);
-    assert_eq!(lessor.lock().unwrap().keys(lease::LeaseId(8)).count(), 3);
+    assert_eq!(lessor.lock().keys(lease::LeaseId(8)).count(), 3);
     assert_eq!(follower.rows(&Bucket::ALL), leader.rows(&Bucket::ALL));
 
     let (ours, theirs) = (follower.ok(put("next", 8)), leader.ok(put("next", 8)));

@@ -134,7 +134,7 @@ fn lease_revoke_deletes_attached_keys() {
     fixture.ok(put_with_lease("z", 5));
     let keys = |fixture: &Fixture, id| -> Vec<String> {
         let lessor = fixture.machine.lessor();
-        let lessor = lessor.lock().unwrap();
+        let lessor = lessor.lock();
         lessor.keys(LeaseId(id)).map(|key| key.escape_ascii().to_string()).collect()
     };
     assert_eq!(keys(&fixture, 5), ["a", "z"]);

@@ -7,9 +7,10 @@
 //! yet, its view also pins write buffers, and those have a memory limit. A response without a view goes on with the newest rows, and
 //! fails only if one of its own is gone.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use backend::View;
+use locks::Mutex;
 
 use crate::shared::Source;
 use crate::{Error, Reader, RequestError, StorageError};
@@ -54,14 +55,14 @@ enum Kept {
 impl Retained {
     /// Sets the limit for the write buffers of all views.
     pub(crate) fn set_buffered_bytes_max(&self, bytes: u64) {
-        lock(&self.state).buffered_bytes_max = bytes;
+        self.state.lock().buffered_bytes_max = bytes;
     }
 
     /// Registers a response that has selected its rows in `source`.
     pub(crate) fn register(&self, source: &Source<'_>) -> Result<Arc<Slot>, StorageError> {
         let slot = Arc::new(Slot::default());
         {
-            let slots = &mut lock(&self.state).slots;
+            let slots = &mut self.state.lock().slots;
             if slots.len() == slots.capacity() {
                 slots.retain(|(_, slot)| slot.strong_count() > 0);
             }
@@ -82,13 +83,13 @@ impl Retained {
     }
 
     fn fill(&self, needs: impl Fn(&(i64, Weak<Slot>)) -> bool, view: impl FnOnce() -> View) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let slots: Vec<_> = state
             .slots
             .iter()
             .filter(|slot| needs(slot))
             .filter_map(|(at, slot)| Some((*at, slot.upgrade()?)))
-            .filter(|(_, slot)| matches!(*lock(&slot.0), Kept::Nothing))
+            .filter(|(_, slot)| matches!(*slot.0.lock(), Kept::Nothing))
             .collect();
         if slots.is_empty() {
             return;
@@ -99,7 +100,7 @@ impl Retained {
         let last_committed = view.last_tree_row().ok().flatten().map_or(0, |row| row.revision.main);
         let may_buffer = state.admit_buffered(&view);
         for (at, slot) in slots {
-            *lock(&slot.0) = if at <= last_committed {
+            *slot.0.lock() = if at <= last_committed {
                 Kept::Fresh(Arc::clone(&committed), 0)
             } else if may_buffer {
                 Kept::Fresh(Arc::clone(&view), 0)
@@ -133,7 +134,7 @@ impl Slot {
     ) -> Result<(), Error> {
         // In this order: a compaction fills the slot before it removes rows.
         let (newest, compacted) = reader.shared().history();
-        let retained = match &*lock(&self.0) {
+        let retained = match &*self.0.lock() {
             Kept::Fresh(view, _) | Kept::Old(view, _) => Some(Arc::clone(view)),
             Kept::Nothing | Kept::Expired => None,
         };
@@ -149,7 +150,7 @@ impl Slot {
     }
 
     fn count_progress(&self, bytes: usize) {
-        let mut kept = lock(&self.0);
+        let mut kept = self.0.lock();
         if let Kept::Fresh(view, read) | Kept::Old(view, read) = &mut *kept {
             *read += bytes;
             if *read >= PROGRESS_BYTES {
@@ -173,7 +174,7 @@ impl Retention {
     #[must_use]
     pub fn age(&self) -> bool {
         let Some(slot) = self.0.upgrade() else { return false };
-        let mut kept = lock(&slot.0);
+        let mut kept = slot.0.lock();
         *kept = match std::mem::take(&mut *kept) {
             Kept::Nothing => Kept::Nothing,
             Kept::Fresh(view, read) => Kept::Old(view, read),
@@ -181,9 +182,4 @@ impl Retention {
         };
         !matches!(*kept, Kept::Expired)
     }
-}
-
-/// Every critical section leaves its state consistent, so a poisoned lock is safe to use.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

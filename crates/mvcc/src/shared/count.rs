@@ -6,10 +6,9 @@
 //!
 //! A missing or evicted count costs time, and never changes a result.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::VecDeque;
+
+use locks::{Mutex, MutexGuard};
 
 use super::{KEYS_PER_LOCK, Source};
 use crate::{KeyRange, StorageError};
@@ -38,7 +37,7 @@ struct RecentCount {
 
 impl RecentCounts {
     fn lock(&self) -> MutexGuard<'_, VecDeque<RecentCount>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Removes and returns the count with the same end and the nearest start up to `start`.

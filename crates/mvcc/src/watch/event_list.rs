@@ -10,13 +10,14 @@
 use std::{
     ops::{ControlFlow, Range},
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use backend::schema::Revision;
 use bytes::{BufMut, Bytes};
+use locks::{RwLock, RwLockReadGuard};
 
 use super::{Event, EventKind, History, groups::Watched, hub::EventOptions};
 use crate::{
@@ -89,7 +90,7 @@ impl Events {
         let part = Part { start: self.len_bytes, row, bytes };
         self.count += 1;
         self.len_bytes += part.bytes.len();
-        let content = self.content.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let content = self.content.get_mut();
         if self.len_bytes > resident_bytes_max {
             content.evict();
         }
@@ -119,7 +120,7 @@ impl Events {
 
     /// Adds the memory of this list to `used`, until the list is dropped. Returns whether the list is resident.
     pub(super) fn count_in(&mut self, used: &Arc<AtomicUsize>) -> bool {
-        let content = self.content.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let content = self.content.get_mut();
         // Relaxed: the count guards no other data.
         used.fetch_add(content.memory_bytes(), Ordering::Relaxed);
         self.used = Some(Arc::clone(used));
@@ -128,7 +129,7 @@ impl Events {
 
     /// Drops the bytes of the events.
     pub(super) fn evict(&self) {
-        let mut content = self.content.write().unwrap_or_else(PoisonError::into_inner);
+        let mut content = self.content.write();
         let before = content.memory_bytes();
         content.evict();
         if let Some(used) = &self.used {
@@ -226,9 +227,8 @@ impl Events {
         })
     }
 
-    /// Poison is ignored, because a panic ends the process.
     fn content(&self) -> RwLockReadGuard<'_, Content> {
-        self.content.read().unwrap_or_else(PoisonError::into_inner)
+        self.content.read()
     }
 }
 
@@ -243,7 +243,7 @@ impl Eq for Events {}
 impl Drop for Events {
     fn drop(&mut self) {
         if let Some(used) = &self.used {
-            let content = self.content.get_mut().unwrap_or_else(PoisonError::into_inner);
+            let content = self.content.get_mut();
             used.fetch_sub(content.memory_bytes(), Ordering::Relaxed);
         }
     }

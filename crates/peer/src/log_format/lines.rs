@@ -1,8 +1,9 @@
 //! Test support, also for the server: captures the log lines of a thread.
 
 use std::fmt::Debug;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
+use locks::Mutex;
 use tracing::Dispatch;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
@@ -29,7 +30,7 @@ impl Lines {
     /// Returns the number of lines that contain all of these words.
     #[must_use]
     pub fn with(&self, words: &[&str]) -> usize {
-        let lines = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines = self.0.lock();
         lines.iter().filter(|line| words.iter().all(|word| line.contains(word))).count()
     }
 }
@@ -55,7 +56,7 @@ impl tracing::Subscriber for Lines {
         }
         let mut fields = Fields(event.metadata().level().to_string());
         event.record(&mut fields);
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push(fields.0);
+        self.0.lock().push(fields.0);
     }
 
     fn record(&self, _: &tracing::span::Id, _: &tracing::span::Record<'_>) {}

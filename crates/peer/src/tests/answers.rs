@@ -101,7 +101,7 @@ fn line(note: &str, method: &Method, path: &str, answer: &Answer) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_port_answers_match_etcds() {
     let mut member = Member::start(MEMBER).await;
-    member.host.removed.lock().unwrap().insert(REMOVED);
+    member.host.removed.lock().insert(REMOVED);
     let client = PeerClient::new(Dialler::new(PATIENCE, None));
     let mut lines = Vec::new();
     for (note, method, path, changed, body) in probes() {
@@ -148,7 +148,7 @@ async fn remote_members_are_added_by_their_requests_up_to_a_limit() {
         let call = client.call(&url, question, PATIENCE);
         assert_eq!(call.await.unwrap().to_string(), "404 Not Found: error sender not found");
     };
-    member.host.removed.lock().unwrap().insert(8);
+    member.host.removed.lock().insert(8);
     let known = || member.transport.read().remotes.keys().copied().collect::<Vec<u64>>();
     ask(7, "http://127.0.0.1:1,http://127.0.0.1:2").await;
     // Ignored: known callers, URLs that cannot be parsed, no URLs, and this member's own id.

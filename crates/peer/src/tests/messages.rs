@@ -309,7 +309,7 @@ async fn member_learns_that_it_was_removed() {
     let mut members = connected([1, 2]).await;
     let mut second = members.pop().unwrap();
     let first = members.pop().unwrap();
-    first.host.removed.lock().unwrap().insert(2);
+    first.host.removed.lock().insert(2);
     first.transport.remove_peer(2);
     second.expect_call(HostCall::RemovedBy(1)).await;
     // Its messages are no longer accepted, neither on the stream, which is closed, nor by POST.
@@ -384,7 +384,7 @@ async fn post(from: &Member, to: &Member, message: &Message) -> Answer {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn raft_message_for_another_or_from_a_removed_member_is_refused() {
     let mut members = connected([1, 2]).await;
-    members[1].host.removed.lock().unwrap().insert(7);
+    members[1].host.removed.lock().insert(7);
     members[0].transport.send(vec![heartbeat(7, 2, 1), heartbeat(1, 2, 2)]);
     assert_eq!(members[1].next().await, heartbeat(1, 2, 2));
     let (first, second) = (&members[0], &members[1]);

@@ -39,7 +39,7 @@ enum HostCall {
 struct RecordingHost {
     delivered: mpsc::UnboundedSender<Message>,
     host_calls: mpsc::UnboundedSender<HostCall>,
-    removed: std::sync::Mutex<BTreeSet<u64>>,
+    removed: locks::Mutex<BTreeSet<u64>>,
     is_full: AtomicBool,
 }
 
@@ -67,7 +67,7 @@ impl Host for RecordingHost {
     }
 
     fn is_removed(&self, id: u64) -> bool {
-        self.removed.lock().unwrap().contains(&id)
+        self.removed.lock().contains(&id)
     }
 
     fn removed_from_cluster(&self, told_by: u64) {

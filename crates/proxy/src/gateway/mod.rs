@@ -17,9 +17,10 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use locks::Mutex;
 use serving::descriptors::Reserve;
 use serving::{Admission, Gate, socket};
 use tls::Socket;
@@ -207,7 +208,7 @@ impl Gateway {
 
 impl Shared {
     fn with_table<T>(&self, act: impl FnOnce(&mut Table) -> T) -> T {
-        act(&mut self.table.lock().unwrap_or_else(PoisonError::into_inner))
+        act(&mut self.table.lock())
     }
 }
 

@@ -1,12 +1,13 @@
 //! Sends the requests of clients to the cluster, as the leasing protocol requires.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use client::prefix_end;
 use client::retry::Policy;
+use locks::{Mutex, MutexGuard};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::response_op::Response as Answer;
@@ -70,7 +71,7 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn keys(&self) -> MutexGuard<'_, Keys> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+        self.keys.lock()
     }
 
     /// Sends a transaction. The keys in request and response are without the namespace.

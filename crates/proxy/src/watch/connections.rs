@@ -4,9 +4,10 @@
 //! of a connection with `--max-concurrent-streams`, and calls beyond the limit wait. So watches take only a quarter of the streams of
 //! the proxy's main connections, and the proxy opens more connections for the others.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use client::Client;
+use locks::Mutex;
 use serving::descriptors::{self, Permit, Reserve};
 
 /// The additional connections take at most this fraction of the file descriptors. Further streams wait until others have ended.
@@ -37,7 +38,7 @@ impl Connections {
 
     /// Returns the client for one more stream. Keep the result until the stream has ended.
     pub(super) fn get(&self) -> client::Result<Arc<StreamClient>> {
-        let mut additional = self.additional.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut additional = self.additional.lock();
         additional.retain(|client| client.strong_count() > 0);
         let endpoints = self.main.client.endpoints();
         let open = additional.iter().filter_map(Weak::upgrade);

@@ -37,10 +37,11 @@ mod session;
 mod watcher;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use locks::{Mutex, MutexGuard};
 use memory::Pool;
 use proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
 use proto::mvccpb::Event;
@@ -143,7 +144,7 @@ impl WatchGroups {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Range, mpsc::Sender<Input>>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.groups.lock()
     }
 
     fn group(self: &Arc<Self>, range: &Range) -> mpsc::Sender<Input> {

@@ -7,9 +7,10 @@
 //! The queue needs no deadlines, which HTTP clients do not send. A request gives up by dropping its future.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use locks::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// The waiting requests.
@@ -92,7 +93,7 @@ impl HashQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

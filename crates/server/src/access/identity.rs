@@ -1,9 +1,10 @@
 //! The credentials of a call, and the identity of its user.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use locks::Mutex;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 

@@ -41,11 +41,12 @@ mod passwords;
 mod simple;
 mod tokens;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Instant;
 
 use auth::{Effect, Snapshot};
+use locks::{Mutex, RwLock};
 use raft::LogIndex;
 use tokio::time::Duration;
 
@@ -100,12 +101,12 @@ impl Access {
     }
 
     pub(crate) fn tokens(&self) -> Arc<Tokens> {
-        Arc::clone(&self.tokens.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.tokens.read())
     }
 
     /// Replaces the keys of signed tokens.
     pub(crate) fn set_tokens(&self, tokens: Tokens) {
-        *self.tokens.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(tokens);
+        *self.tokens.write() = Arc::new(tokens);
     }
 
     /// Whether authentication is on.
@@ -122,7 +123,7 @@ impl Access {
 
     /// Returns the current users and permissions.
     pub(crate) fn rights(&self) -> Arc<Snapshot> {
-        Arc::clone(&self.rights.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.rights.read())
     }
 
     /// Takes over the effect of the log entry at this index.
@@ -155,7 +156,7 @@ impl Access {
         let rights = Arc::clone(rights);
         let revision = revision_in_force(&rights);
         let before = {
-            let mut current = self.rights.write().unwrap_or_else(PoisonError::into_inner);
+            let mut current = self.rights.write();
             std::mem::replace(&mut *current, rights)
         };
         self.revision.store(revision, Ordering::Release);
@@ -192,7 +193,7 @@ impl Access {
             return Ok(None);
         }
         let Some(given) = credentials.given() else { return Ok(None) };
-        let verified = given.verified.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let verified = given.verified.lock().take();
         if let Some((identity, revision)) = verified
             && revision == self.revision_in_force()
         {
@@ -210,8 +211,7 @@ impl Access {
     pub(crate) async fn identify_ahead(&self, credentials: &Credentials) -> Option<Identity> {
         let revision = self.revision_in_force();
         let identity = self.identify(credentials).await.ok()??;
-        *credentials.given()?.verified.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some((identity.clone(), revision));
+        *credentials.given()?.verified.lock() = Some((identity.clone(), revision));
         Some(identity)
     }
 

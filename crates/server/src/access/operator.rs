@@ -41,7 +41,7 @@ impl Access {
         hash.update([0]);
         hash.update(&password);
         let digest = hash.finalize();
-        let last = || self.last_operator.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let last = || self.last_operator.lock();
         let is_known = *last() == Some(digest);
         if !is_known && !self.passwords.verify(password, &login).await {
             return Err(auth::Error::AuthFailed);

@@ -10,9 +10,10 @@
 
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use locks::{Mutex, MutexGuard};
 use raft::LogIndex;
 use rand::RngExt as _;
 
@@ -107,8 +108,7 @@ impl SimpleTokens {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Poison is ignored, because each critical section leaves the map consistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the token for the login at this index. It contains the index before that: the one that etcd has applied when

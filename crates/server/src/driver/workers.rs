@@ -13,10 +13,11 @@
 //! two stages, after their current turns.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Instant;
 
+use locks::{Condvar, Mutex, MutexGuard};
 use peer::Poller;
 use stages::schedule::{Action, Due, Schedule, Stage, Wake};
 use tokio::runtime::Runtime;
@@ -45,7 +46,7 @@ impl Scheduler {
         let (mut action, mut wake) = schedule.next(finished);
         self.set_alarm(&mut schedule)?;
         while action == Action::Sleep {
-            schedule = self.sleeping.wait(schedule).unwrap_or_else(PoisonError::into_inner);
+            schedule = self.sleeping.wait(schedule);
             (action, wake) = schedule.next(Action::Sleep);
         }
         drop(schedule);
@@ -64,7 +65,7 @@ impl Scheduler {
 
     /// Locks the schedule, and adds the work that a turn has left.
     fn lock_with(&self, due: &Due) -> MutexGuard<'_, Schedule> {
-        let mut schedule = lock(&self.schedule);
+        let mut schedule = self.schedule.lock();
         schedule.add(due, || self.epoch.elapsed());
         schedule
     }
@@ -85,7 +86,7 @@ impl Scheduler {
     }
 
     fn stop(&self) {
-        lock(&self.schedule).stop();
+        self.schedule.lock().stop();
         self.sleeping.notify_all();
         self.poller.wake();
     }
@@ -111,7 +112,7 @@ pub(crate) fn run(
     let workers = &Arc::new_cyclic(|workers: &Weak<Workers>| Workers {
         scheduler: Scheduler {
             schedule: Mutex::new(Schedule::new()),
-            sleeping: Condvar::new(),
+            sleeping: Condvar::default(),
             poller: Arc::clone(&node.poller),
             epoch: node.env.epoch,
         },
@@ -181,7 +182,7 @@ impl Workers {
         stage: &Mutex<Option<S>>,
         turn: impl FnOnce(&mut S) -> Result<bool, E>,
     ) -> bool {
-        let mut stage = lock(stage);
+        let mut stage = stage.lock();
         let has_ended = stage.as_mut().and_then(|stage| self.failures.catch(name, || turn(stage)));
         if has_ended != Some(false) {
             *stage = None;
@@ -192,9 +193,9 @@ impl Workers {
     /// Stops the workers and ends the stages. The log is closed even if the last commit has failed, because the next start begins with it.
     fn finish(&self) {
         self.scheduler.stop();
-        *lock(&self.node) = None;
-        *lock(&self.apply) = None;
-        if let Some(log) = lock(&self.log).take() {
+        *self.node.lock() = None;
+        *self.apply.lock() = None;
+        if let Some(log) = self.log.lock().take() {
             self.failures.catch("wal", || log.close());
         }
     }
@@ -202,12 +203,12 @@ impl Workers {
 
 impl Runner for Workers {
     fn wake(&self) {
-        let wake = lock(&self.scheduler.schedule).wake_node();
+        let wake = self.scheduler.schedule.lock().wake_node();
         self.scheduler.wake_worker(wake);
     }
 
     fn run(&self) {
-        if !lock(&self.scheduler.schedule).begin_guest_turn() {
+        if !self.scheduler.schedule.lock().begin_guest_turn() {
             return self.wake();
         }
         let mut due = Due::default();
@@ -217,9 +218,4 @@ impl Runner for Workers {
             self.failures.catch("node", || self.scheduler.end_guest_turn(&due));
         }
     }
-}
-
-/// Ignores poisoning: turns catch their panics, and any other panic stops the member.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -128,7 +128,7 @@ impl Request for pb::RangeRequest {
     }
 
     fn validate(&self, server: &Server) -> Result<(), Status> {
-        mvcc::check::range(self, server.local.version.mvcc_rules()).map_err(invalid)
+        mvcc::check::range(self, machine::mvcc_rules(server.local.version)).map_err(invalid)
     }
 
     fn step_span(&self, parent: &mut Option<Parent>) -> Span {
@@ -214,7 +214,7 @@ impl Request for pb::TxnRequest {
 
     fn validate(&self, server: &Server) -> Result<(), Status> {
         let ops_max = usize::try_from(server.config.max_txn_ops).unwrap_or(usize::MAX);
-        mvcc::check::txn(self, ops_max, server.local.version.mvcc_rules()).map_err(invalid)
+        mvcc::check::txn(self, ops_max, machine::mvcc_rules(server.local.version)).map_err(invalid)
     }
 
     fn step_span(&self, parent: &mut Option<Parent>) -> Span {

@@ -18,13 +18,14 @@ mod output;
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::Frame;
+use locks::{Mutex, MutexGuard};
 use mvcc::watch::{Body, Message, RereadError};
 use otlp::Span;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -211,9 +212,8 @@ impl Spans {
         }
     }
 
-    /// Poison is ignored, because no code panics while it holds the lock.
     fn lock(&self) -> MutexGuard<'_, SpansOf> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Audit records of the requests that are no gRPC calls: the v2 API, the status page, and promotions on the peer port.
 
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use std::time::Instant;
 
 use axum::http::{Extensions, StatusCode};
 use axum::response::Response;
+use locks::{Mutex, MutexGuard};
 
 use crate::access::ConnectionInfo;
 use crate::observe::audit::{Audit, Class, Fields, Record, Verdict};
@@ -51,7 +52,7 @@ impl<'a> Audited<'a> {
 
     /// Returns the further fields of the record.
     pub(super) fn details(&self) -> MutexGuard<'_, Fields> {
-        self.details.lock().unwrap_or_else(PoisonError::into_inner)
+        self.details.lock()
     }
 
     /// Records the response, and returns it.

@@ -6,7 +6,7 @@
 //! Upstream: Go's net/http, which has the same size limit.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::{Frame, SizeHint};
+use locks::Mutex;
 
 /// Most bytes that are discarded, as in Go.
 const BYTES_MAX: usize = 256 * 1024;
@@ -37,7 +38,7 @@ impl UnreadBody {
     /// Reads and discards the rest, unless the handler's response still uses the body.
     pub(super) async fn discard(self) {
         let Some(body) = Arc::into_inner(self.0) else { return };
-        let mut body = body.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let mut body = body.into_inner();
         let reading = async {
             let mut bytes = 0;
             while let Some(Ok(frame)) = body.frame().await {
@@ -64,16 +65,16 @@ impl HttpBody for HandlerBody {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let mut body = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut body = self.0.lock();
         Poll::Ready(ready!(Pin::new(&mut *body).poll_frame(context)))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).is_end_stream()
+        self.0.lock().is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).size_hint()
+        self.0.lock().size_hint()
     }
 }
 
@@ -88,7 +89,7 @@ mod tests {
         let read = Arc::new(Mutex::new(0));
         let counter = Arc::clone(&read);
         let sent = (0..kilobytes).map(move |_| {
-            *counter.lock().unwrap() += 1;
+            *counter.lock() += 1;
             Ok::<_, std::convert::Infallible>(Bytes::from(vec![0; 1024]))
         });
         (Body::from_stream(tokio_stream::iter(sent).chain(tokio_stream::pending())), read)
@@ -102,7 +103,7 @@ mod tests {
             let (body, unread) = UnreadBody::wrap(body);
             drop(body);
             unread.unwrap().discard().await;
-            assert_eq!(*read.lock().unwrap(), expected);
+            assert_eq!(*read.lock(), expected);
         }
     }
 
@@ -111,7 +112,7 @@ mod tests {
         let (body, read) = endless(1);
         let (body, unread) = UnreadBody::wrap(body);
         unread.unwrap().discard().await;
-        assert_eq!(*read.lock().unwrap(), 0);
+        assert_eq!(*read.lock(), 0);
         let first = body.into_data_stream().next().await.unwrap().unwrap();
         assert_eq!(first.len(), 1024);
     }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use automation::PeerStatus;
@@ -14,6 +14,7 @@ use automation::pre_stop::{Facts, LOSS_NOTICED_AFTER, Verdict};
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
+use locks::Mutex;
 use raft::NodeId;
 
 use super::error;
@@ -49,7 +50,7 @@ pub(super) struct PreStop {
 impl PreStop {
     /// Returns the voters that have not responded for [`LOSS_NOTICED_AFTER`]. A pause of the hook ends a row of failures.
     fn record_failures(&self, voters: &[(u64, PeerStatus)], now: Instant) -> Vec<u64> {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         let silent = voters.iter().filter(|(_, response)| *response == PeerStatus::Unreachable);
         let row = |id: u64| {
             let earlier = failures
@@ -73,7 +74,7 @@ impl PreStop {
             Verdict::Unknown => error(StatusCode::SERVICE_UNAVAILABLE, "no quorum"),
             Verdict::Wait(missing) => {
                 let reason = describe(server, &missing);
-                let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut logged = self.logged.lock();
                 if logged
                     .as_ref()
                     .is_none_or(|(last, at)| *last != reason || at.elapsed() >= LOG_INTERVAL)

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use locks::Mutex;
 use vfs::{Dir, Entry, File, Lock, Map, OpenMode};
 
 /// An operation of the disk that can be made to fail.
@@ -64,16 +65,16 @@ impl FaultyDisk {
         &self,
         rule: impl Fn(Step, &str) -> io::Result<()> + Send + Sync + 'static,
     ) {
-        self.state.lock().unwrap().rule = Some(Arc::new(rule));
+        self.state.lock().rule = Some(Arc::new(rule));
     }
 
     /// Sets the free space that the disk reports. Writes succeed regardless.
     pub(crate) fn set_free_bytes(&self, bytes: Option<u64>) {
-        self.state.lock().unwrap().free_bytes = bytes;
+        self.state.lock().free_bytes = bytes;
     }
 
     fn check(&self, step: Step, name: &str) -> io::Result<()> {
-        let state = self.state.lock().unwrap();
+        let state = self.state.lock();
         let name = state.renamed.get(name).map_or(name, |renamed| renamed).to_owned();
         let rule = state.rule.clone();
         drop(state);
@@ -100,7 +101,7 @@ impl Dir for FaultyDir {
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         self.disk.check(Step::Open, name)?;
         let inner = self.inner.open(name, mode)?;
-        self.disk.state.lock().unwrap().renamed.remove(name);
+        self.disk.state.lock().renamed.remove(name);
         Ok(Arc::new(FaultyFile { inner, name: name.to_owned(), disk: Arc::clone(&self.disk) }))
     }
     fn subdir(&self, name: &str) -> io::Result<Arc<dyn Dir>> {
@@ -116,7 +117,7 @@ impl Dir for FaultyDir {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         self.disk.check(Step::Rename, from)?;
         self.inner.rename(from, to)?;
-        self.disk.state.lock().unwrap().renamed.insert(from.to_owned(), to.to_owned());
+        self.disk.state.lock().renamed.insert(from.to_owned(), to.to_owned());
         Ok(())
     }
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -132,7 +133,7 @@ impl Dir for FaultyDir {
         self.inner.sync()
     }
     fn free_bytes(&self) -> io::Result<Option<u64>> {
-        Ok(self.disk.state.lock().unwrap().free_bytes)
+        Ok(self.disk.state.lock().free_bytes)
     }
 }
 

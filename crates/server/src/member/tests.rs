@@ -8,10 +8,10 @@ mod one_way_join;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::sync::Mutex;
 use std::thread::ThreadId;
 use std::time::Duration;
 
+use locks::Mutex;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{
     AlarmType, CompactionRequest, DefragmentRequest, DeleteRangeRequest, LeaseGrantRequest,
@@ -163,7 +163,7 @@ async fn work(
         if matches!(name, "0.tmp" | "1.tmp") {
             return Ok(());
         }
-        let (kind, before) = counted.lock().unwrap().count(step, name);
+        let (kind, before) = counted.lock().count(step, name);
         match &failing {
             Some((failing, after, error)) if *failing == kind && before == *after => {
                 Err((*error).into())
@@ -179,7 +179,7 @@ async fn work(
     });
     let ended = tokio::time::timeout(PATIENCE, outcome(&mut member, &routes)).await;
     let mut ended = ended.unwrap_or_else(|_| panic!("the member serves and cannot commit: {what}"));
-    let steps = steps.lock().unwrap().counts.clone();
+    let steps = steps.lock().counts.clone();
     // Timing decides how often an operation occurs, so a late one may be missing in this run.
     let is_fatal =
         fatal.is_some_and(|(kind, after, _)| steps.get(&kind).is_some_and(|&count| count > after));
@@ -281,7 +281,7 @@ async fn shutdown_completes_although_a_running_commit_fails() {
             (Step::Write, "db") => {
                 let _ = reached.send(());
                 // Returns when the sender is dropped.
-                let _ = may_fail.lock().unwrap().recv();
+                let _ = may_fail.lock().recv();
                 Err(io::ErrorKind::TimedOut.into())
             }
             (_, _) => Ok(()),
@@ -411,7 +411,7 @@ async fn start_waiting_defragmentation(
         if step == Step::Rename && name.starts_with("db.tmp.") {
             let _ = reached.send(());
             // Returns when the sender is dropped.
-            let _ = may_go_on.lock().unwrap().recv();
+            let _ = may_go_on.lock().recv();
         }
         Ok(())
     });

@@ -1,10 +1,10 @@
 //! Periodic samples of a member's metrics. Their differences give the recent latencies for `etcdctl doctor`, and the status page's charts.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use diagnosis::{Elections, Latency};
+use locks::Mutex;
 use serde::Serialize;
 
 /// Time between two samples.
@@ -59,7 +59,7 @@ impl History {
     }
 
     pub(crate) fn push(&self, sample: Sample) {
-        let mut samples = self.lock();
+        let mut samples = self.samples.lock();
         while samples.front().is_some_and(|first| sample.at - first.at > self.kept + INTERVAL / 2) {
             samples.pop_front();
         }
@@ -68,7 +68,7 @@ impl History {
 
     /// Returns the newest sample that is at least this old, or else the oldest.
     fn before(&self, now: Instant, age: Duration) -> Option<Sample> {
-        let samples = self.lock();
+        let samples = self.samples.lock();
         samples
             .iter()
             .rfind(|sample| now.saturating_duration_since(sample.at) >= age)
@@ -102,7 +102,7 @@ impl History {
     /// Returns a point for each interval, and one for the time since the last sample if that is long enough for a rate.
     pub(crate) fn points(&self, now: &Sample) -> Vec<Point> {
         let unix_now = UNIX_EPOCH.elapsed().unwrap_or_default();
-        let samples = self.lock();
+        let samples = self.samples.lock();
         let pairs = samples.iter().zip(samples.iter().skip(1).chain([now]));
         let point = |(before, after): (&Sample, &Sample)| {
             let seconds = (after.at - before.at).as_secs_f64();
@@ -122,10 +122,6 @@ impl History {
             })
         };
         pairs.filter_map(point).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Sample>> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

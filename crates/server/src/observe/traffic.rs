@@ -8,10 +8,11 @@ use std::collections::HashMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use diagnosis::{Activity, SlowRequest, display_key, prefix_of};
+use locks::{Mutex, MutexGuard};
 use metrics::{Buckets, Counter, Histogram, MILLISECOND};
 
 const WINDOW: Duration = Duration::from_secs(10);
@@ -268,7 +269,7 @@ impl Traffic {
 
     /// Locks the windows, after it has begun a new one or stopped counting if that is due.
     fn advance(&self, now: Instant) -> MutexGuard<'_, Windows> {
-        let mut windows = self.windows.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut windows = self.windows.lock();
         let age = now.saturating_duration_since(windows.current.begun);
         if windows.until.is_some_and(|until| until <= now) {
             self.is_counting.store(false, Relaxed);
@@ -307,7 +308,7 @@ impl Traffic {
             key: display_key(&key[..key.len().min(TEXT_BYTES_MAX)]),
             bytes: request.bytes as u64,
         };
-        let [current, _] = &mut *self.lock_slowest();
+        let [current, _] = &mut *self.slowest.lock();
         current.insert(
             current.partition_point(|(_, known)| known.seconds >= slow.seconds),
             (now, slow),
@@ -321,7 +322,7 @@ impl Traffic {
 
     /// Begins a new period for the slowest requests, and forgets the one before the last.
     pub(crate) fn age_slowest(&self) {
-        let [current, previous] = &mut *self.lock_slowest();
+        let [current, previous] = &mut *self.slowest.lock();
         *previous = std::mem::take(current);
         self.slow_micros.store(0, Relaxed);
     }
@@ -333,14 +334,10 @@ impl Traffic {
             ..slow
         };
         let mut all: Vec<SlowRequest> =
-            self.lock_slowest().concat().into_iter().map(aged).collect();
+            self.slowest.lock().concat().into_iter().map(aged).collect();
         all.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
         all.truncate(SLOWEST_MAX);
         all
-    }
-
-    fn lock_slowest(&self) -> MutexGuard<'_, [Vec<(Instant, SlowRequest)>; 2]> {
-        self.slowest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,8 +3,9 @@
 //! Each request of the hook renews the mark, and it expires without them. Otherwise a stray request, or a hook that Kubernetes has
 //! abandoned, would make other members wait for a stop that never comes.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use locks::Mutex;
 
 /// The hook's requests are at most 5 s apart.
 const VALIDITY: Duration = Duration::from_secs(15);
@@ -15,11 +16,11 @@ pub(crate) struct Leaving(Mutex<Option<Instant>>);
 
 impl Leaving {
     pub(crate) fn renew(&self, now: Instant) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
+        *self.0.lock() = Some(now);
     }
 
     pub(crate) fn is_active(&self, now: Instant) -> bool {
-        let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = *self.0.lock();
         last.is_some_and(|last| now < last + VALIDITY)
     }
 }

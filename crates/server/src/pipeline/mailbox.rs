@@ -6,8 +6,10 @@
 
 use std::collections::VecDeque;
 use std::mem;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Instant;
+
+use locks::{Condvar, Mutex, MutexGuard};
 
 /// The sending side; clones share the queue.
 #[derive(Debug)]
@@ -107,7 +109,7 @@ pub(crate) fn sized_mailbox<T>(
             is_receiver_gone: false,
             senders: 1,
         }),
-        arrived: Condvar::new(),
+        arrived: Condvar::default(),
     });
     (Sender { shared: Arc::clone(&shared) }, Receiver { shared })
 }
@@ -116,7 +118,7 @@ impl<T> Shared<T> {
     /// Locks the queue. Ignores poisoning: in production a panic ends the process (`panic = "abort"`), and in tests the
     /// state is consistent between any two statements.
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Wakes the receiver, after releasing the lock.
@@ -225,7 +227,7 @@ impl<T> Receiver<T> {
             }
             state.is_receiver_waiting = true;
             state = match deadline {
-                None => self.shared.arrived.wait(state).unwrap_or_else(PoisonError::into_inner),
+                None => self.shared.arrived.wait(state),
                 Some(deadline) => {
                     let Some(left) = deadline
                         .checked_duration_since(Instant::now())
@@ -234,11 +236,7 @@ impl<T> Receiver<T> {
                         state.is_receiver_waiting = false;
                         return Wait::TimedOut;
                     };
-                    self.shared
-                        .arrived
-                        .wait_timeout(state, left)
-                        .unwrap_or_else(PoisonError::into_inner)
-                        .0
+                    self.shared.arrived.wait_timeout(state, left).0
                 }
             };
         }
@@ -306,11 +304,11 @@ mod tests {
 
     impl Runner for Recorder {
         fn wake(&self) {
-            self.0.lock().unwrap().push("wake");
+            self.0.lock().push("wake");
         }
 
         fn run(&self) {
-            self.0.lock().unwrap().push("run");
+            self.0.lock().push("run");
         }
     }
 
@@ -322,7 +320,7 @@ mod tests {
         }
 
         fn take(&self) -> Vec<&'static str> {
-            mem::take(&mut self.0.lock().unwrap())
+            mem::take(&mut self.0.lock())
         }
     }
 

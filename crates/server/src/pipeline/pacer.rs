@@ -1,8 +1,9 @@
 //! [`stages::pace`] for the background work that has a thread or a task of its own.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use locks::Mutex;
 use stages::pace::Pace;
 
 use super::raft_status::RaftStatus;
@@ -22,7 +23,7 @@ impl Pacer {
 
     /// Returns the pause after a step that has just ended.
     pub(crate) fn pause_after(&self, took: Duration) -> Duration {
-        let mut pace = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut pace = self.pace.lock();
         pace.pause_after(took, self.status.applied().0, self.epoch.elapsed())
     }
 

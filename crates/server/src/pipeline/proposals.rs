@@ -9,9 +9,9 @@
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use locks::{Mutex, MutexGuard};
 use stages::LARGE_BYTES;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
@@ -81,8 +81,7 @@ impl<T> Default for Waiters<T> {
 impl<T> Waiters<T> {
     fn shard(&self, request_id: u64) -> MutexGuard<'_, HashMap<u64, Waiter<T>>> {
         let index = usize::try_from(request_id % SHARDS as u64).unwrap_or(0);
-        // A panic cannot leave the map inconsistent, so a poisoned lock can still be used.
-        self.shards[index].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[index].lock()
     }
 
     /// Registers a waiter. It is removed when the returned guard is dropped.
@@ -124,16 +123,13 @@ impl<T> Waiters<T> {
 
     /// Returns the number of waiters.
     pub(crate) fn len(&self) -> usize {
-        self.shards
-            .iter()
-            .map(|shard| shard.lock().unwrap_or_else(PoisonError::into_inner).len())
-            .sum()
+        self.shards.iter().map(|shard| shard.lock().len()).sum()
     }
 
     /// Removes all waiters. Their waits end as if the member had stopped.
     pub(crate) fn clear(&self) {
         for shard in &self.shards {
-            shard.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            shard.lock().clear();
         }
     }
 }

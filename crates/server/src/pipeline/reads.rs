@@ -3,9 +3,9 @@
 //! [`ReadIndex`] groups the reads into rounds, with one request to raft for each round. Here, the callers wait for their
 //! round and then until its index is applied.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use locks::Mutex;
 use raft::LogIndex;
 use replica::Input;
 use stages::ReadIndex;
@@ -55,10 +55,6 @@ impl Reads {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ReadIndex<Waiter>> {
-        self.rounds.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns when the state that this member has applied is new enough for a linearizable read.
     pub(crate) async fn linearizable(
         &self,
@@ -104,7 +100,7 @@ impl Reads {
         change: impl FnOnce(&mut ReadIndex<Waiter>, Duration) -> Option<Input>,
     ) -> Duration {
         // Send the request under the lock, so that requests reach raft in the order of their contexts.
-        let mut rounds = self.lock();
+        let mut rounds = self.rounds.lock();
         let now = self.epoch.elapsed();
         if let Some(request) = change(&mut rounds, now) {
             self.node.send_all([request.into()]);
@@ -113,7 +109,7 @@ impl Reads {
     }
 
     fn give_up(&self, timeout: Duration) {
-        if self.lock().give_up(timeout, self.epoch.elapsed()) {
+        if self.rounds.lock().give_up(timeout, self.epoch.elapsed()) {
             tracing::warn!(
                 timeout = gotext::format_duration(timeout),
                 "timed out waiting for read index response (local node might have slow network)"

@@ -1,8 +1,7 @@
 //! Passes an operator's request for a backup to the thread that takes backups.
 
-use std::sync::{Mutex, PoisonError};
-
 use archive::Manifest;
+use locks::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 /// Most requests that wait for an earlier one.
@@ -21,13 +20,13 @@ pub(crate) struct BackupRequests(Mutex<Option<mpsc::Sender<BackupRequest>>>);
 impl BackupRequests {
     pub(crate) fn open(&self) -> mpsc::Receiver<BackupRequest> {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
+        *self.0.lock() = Some(sender);
         receiver
     }
 
     /// Takes a full backup, and waits until it is verified.
     pub(crate) async fn back_up(&self, accepts_new_store: bool) -> Result<Manifest, String> {
-        let queue = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let queue = self.0.lock().clone();
         let queue = queue.filter(|queue| !queue.is_closed());
         let queue = queue.ok_or(
             "this member has no --backup-url; `etcdctl snapshot save` writes a file instead",

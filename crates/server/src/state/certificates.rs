@@ -1,8 +1,9 @@
 //! The certificates, CAs and CRLs in use, for the metrics and `etcdctl doctor`.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::OnceLock;
 
+use locks::{Mutex, MutexGuard};
 use tls::{Acceptor, Connector, FileKind, FileStatus};
 
 use crate::config::Config;
@@ -25,7 +26,7 @@ pub(crate) struct TlsStatus {
 
 impl Certificates {
     pub(crate) fn last(&self) -> MutexGuard<'_, TlsStatus> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last.lock()
     }
 
     /// Reloads the files that have changed, and renews generated certificates. Blocks.

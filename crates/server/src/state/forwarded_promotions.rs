@@ -2,7 +2,7 @@
 //!
 //! The leader asks for them if a promotion has no valid token (`http::peer_port::promotion`).
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use locks::{Mutex, MutexGuard};
 
 /// IDs of the learners, once for each forwarded request.
 #[derive(Debug, Default)]
@@ -23,9 +23,8 @@ impl ForwardedPromotions {
         Forwarding(self, id)
     }
 
-    /// Poison is ignored, because no code panics while it holds the lock.
     fn lock(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

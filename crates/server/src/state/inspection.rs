@@ -1,9 +1,9 @@
 //! The cached results of `ops::facts` and `ops::space`.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use diagnosis::{Link, Space};
+use locks::{Mutex, MutexGuard};
 
 /// The keys of a scan, and how they are grouped.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +37,6 @@ pub(crate) struct Inspection {
 
 impl Inspection {
     pub(crate) fn scans(&self) -> MutexGuard<'_, Scans> {
-        self.scans.lock().unwrap_or_else(PoisonError::into_inner)
+        self.scans.lock()
     }
 }

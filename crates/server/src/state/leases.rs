@@ -1,9 +1,10 @@
 //! The leases of this member, and the clock that they count by.
 
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use lease::{LeaseId, Lessor};
+use locks::MutexGuard;
 use tokio::sync::Semaphore;
 
 /// Keep-alives that all streams together may have in progress beyond their first. Each takes about a kilobyte.
@@ -41,8 +42,8 @@ impl Leases {
         self.lessor().first_key_from(LeaseId(id), from)
     }
 
-    /// Locks the lessor. Poison is ignored, because a panic with the lock held stops the member.
+    /// Locks the lessor.
     pub(crate) fn lessor(&self) -> MutexGuard<'_, Lessor> {
-        self.lessor.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lessor.lock()
     }
 }

@@ -6,8 +6,9 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+use locks::{Mutex, MutexGuard};
 
 use crate::config::{AddressRateLimit, AnyRateLimit, Config, RateLimit, RateLimitScope};
 use crate::observe::traffic::Client;
@@ -201,7 +202,7 @@ impl RateLimits {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Rule>> {
-        self.rules.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rules.lock()
     }
 }
 

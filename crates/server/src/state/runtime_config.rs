@@ -1,9 +1,10 @@
 //! The configuration in force. Read the fields that a reload can change ([`Config::with_reloaded`]) from here, and all others from
 //! `Server::config`.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use locks::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use crate::config::Config;
@@ -50,6 +51,6 @@ impl RuntimeConfig {
     }
 
     pub(crate) fn error(&self) -> MutexGuard<'_, Option<String>> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner)
+        self.error.lock()
     }
 }

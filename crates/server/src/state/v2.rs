@@ -6,10 +6,11 @@ pub(crate) mod record;
 pub(crate) mod users;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use locks::{Mutex, MutexGuard};
 use machine::SharedV2;
 use machine::v2::V2;
 use tokio::sync::{Notify, watch};
@@ -68,9 +69,8 @@ impl V2State {
         self.watchers().remove(&id);
     }
 
-    /// Poison is ignored, because no code panics while it holds the lock.
     fn watchers(&self) -> MutexGuard<'_, BTreeMap<WatchId, Arc<Notify>>> {
-        self.watchers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watchers.lock()
     }
 
     /// Returns the time since 1970 at which this member started.

@@ -6,11 +6,12 @@
 use std::error::Error;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Bytes, BytesMut};
 use http_body::{Body, Frame, SizeHint};
+use locks::Mutex;
 
 use super::calls::Wakeups;
 use super::http1::Http1Body;
@@ -53,11 +54,6 @@ struct Inbox {
 #[derive(Debug)]
 pub(super) struct BodyWriter(Arc<Mutex<Inbox>>);
 
-/// Poison is ignored, because no code panics while it holds the lock.
-fn lock(inbox: &Mutex<Inbox>) -> MutexGuard<'_, Inbox> {
-    inbox.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl BodyWriter {
     /// Creates a body that begins with these bytes.
     pub(super) fn new(stream: u32, begin: Bytes, wakeups: &Arc<Wakeups>) -> (Self, RequestParts) {
@@ -71,7 +67,7 @@ impl BodyWriter {
     /// Adds bytes. Returns false if the client may not send as many again yet: the call reads slowly.
     pub(super) fn push(&self, part: &[u8], is_complete: bool) -> bool {
         let is_read = Arc::strong_count(&self.0) > 1;
-        let mut inbox = lock(&self.0);
+        let mut inbox = self.0.lock();
         if is_read {
             inbox.unread.extend_from_slice(part);
         } else {
@@ -93,7 +89,7 @@ impl BodyWriter {
 
 impl Drop for BodyWriter {
     fn drop(&mut self) {
-        let mut inbox = lock(&self.0);
+        let mut inbox = self.0.lock();
         inbox.is_reset = !inbox.is_complete;
         let reader = inbox.reader.take();
         drop(inbox);
@@ -105,7 +101,7 @@ impl Drop for BodyWriter {
 
 impl RequestParts {
     fn poll_bytes(&mut self, context: &Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
-        let mut inbox = lock(&self.inbox);
+        let mut inbox = self.inbox.lock();
         if !inbox.unread.is_empty() {
             let bytes = inbox.unread.split().freeze();
             let held = std::mem::take(&mut inbox.held);
@@ -151,7 +147,7 @@ impl Body for RequestBody {
             Self::Http1(body) => body.is_end_stream(),
             Self::Whole(body) => body.is_empty(),
             Self::Parts(body) => {
-                let inbox = lock(&body.inbox);
+                let inbox = body.inbox.lock();
                 inbox.is_complete && inbox.unread.is_empty()
             }
         }

@@ -6,8 +6,10 @@
 //! A late wake-up of an earlier call polls the present one once in vain.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Wake, Waker};
+
+use locks::Mutex;
 
 use super::direct::{self, Lender};
 
@@ -47,13 +49,8 @@ impl Wakeups {
         Self { pending: Mutex::default(), lender }
     }
 
-    /// Poison is ignored, because no code panics while it holds the lock.
-    fn lock(&self) -> MutexGuard<'_, Pending> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn add(&self, add: impl FnOnce(&mut Woken)) {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         add(&mut pending.woken);
         let task =
             if std::mem::take(&mut pending.is_waiting) { pending.task.clone() } else { None };
@@ -70,21 +67,21 @@ impl Wakeups {
 
     /// Exchanges the reasons since the last time for these, which are empty.
     pub(super) fn take(&self, woken: &mut Woken) {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         pending.is_waiting = false;
         std::mem::swap(&mut pending.woken, woken);
     }
 
     /// Undoes [`Wakeups::take`], and empties `woken`. The caller wakes the task.
     pub(super) fn put_back(&self, woken: &mut Woken) {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         pending.woken.slots.append(&mut woken.slots);
         pending.woken.released.append(&mut woken.released);
     }
 
     /// Registers the task. Returns false if there is a reason already.
     pub(super) fn wait(&self, context: &Context<'_>) -> bool {
-        let mut pending = self.lock();
+        let mut pending = self.pending.lock();
         if !pending.woken.is_empty() {
             return false;
         }

@@ -15,10 +15,11 @@ use std::future::Future;
 use std::mem;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use http2::lending::Place;
+use locks::{Mutex, MutexGuard};
 
 /// Maximum number of connections that one [`respond_directly`] serves. It wakes the tasks of the others.
 const CONNECTIONS_MAX: usize = 4;
@@ -101,9 +102,8 @@ struct State<C> {
 }
 
 impl<C> Shared<C> {
-    /// Ignores poisoning, because no code panics while it holds the lock.
     fn lock(&self) -> MutexGuard<'_, State<C>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn take(&self, is_task: bool) -> Option<Box<C>> {
@@ -219,7 +219,7 @@ mod tests {
     ) -> (Task, usize) {
         let (task, wakes) = (Task::default(), Arc::new(Wakes::default()));
         let (own, mut lender) = (Arc::downgrade(&task), no_lender());
-        *task.lock().unwrap() = Some(Lending::new(|handle| {
+        *task.lock() = Some(Lending::new(|handle| {
             lender = handle;
             Probe(Box::new(move || respond(&own.upgrade().unwrap())))
         }));
@@ -238,7 +238,7 @@ mod tests {
     fn task_that_finds_its_connection_borrowed_is_woken_afterwards() {
         let (_, wakes) = wake_directly(1, |task| {
             let context = &mut Context::from_waker(Waker::noop());
-            Pin::new(task.lock().unwrap().as_mut().unwrap()).poll(context).is_pending()
+            Pin::new(task.lock().as_mut().unwrap()).poll(context).is_pending()
         });
         assert_eq!(wakes, 1);
     }
@@ -247,7 +247,7 @@ mod tests {
     fn panic_of_a_call_ends_the_task_and_not_the_borrower() {
         let (task, wakes) = wake_directly(1, |_| panic!("in a call"));
         assert_eq!(wakes, 1);
-        let mut task = task.lock().unwrap().take().unwrap();
+        let mut task = task.lock().take().unwrap();
         let poll = || Pin::new(&mut task).poll(&mut Context::from_waker(Waker::noop()));
         let panic = catch_unwind(AssertUnwindSafe(poll)).unwrap_err();
         assert_eq!(panic.downcast_ref(), Some(&"in a call"));
@@ -258,7 +258,7 @@ mod tests {
         let socket = Arc::new(());
         let held = Arc::clone(&socket);
         let _ = wake_directly(1, move |task| {
-            task.lock().unwrap().take().is_some() && Arc::strong_count(&held) == 2
+            task.lock().take().is_some() && Arc::strong_count(&held) == 2
         });
         assert_eq!(Arc::strong_count(&socket), 1);
     }

@@ -1,8 +1,9 @@
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use http_body_util::BodyExt as _;
+use locks::Mutex;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use rpc::etcdserverpb::kv_client::KvClient;
@@ -73,7 +74,7 @@ impl Dir for Gate {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         if from.starts_with("db.tmp.") {
             self.reached.send(()).unwrap();
-            self.open.lock().unwrap().recv().unwrap();
+            self.open.lock().recv().unwrap();
         }
         self.inner.rename(from, to)
     }

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use locks::Mutex;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{AlarmType, CompactionRequest};
 use tokio::sync::{Notify, oneshot};
@@ -57,14 +58,14 @@ impl Gate {
         disk.set_rule(move |step, name| -> io::Result<()> {
             let is_copy = name.starts_with("db.tmp.");
             if step == Step::Open && is_copy {
-                events.lock().unwrap().clear();
+                events.lock().clear();
                 reached.notify_one();
                 // Returns when the sender is dropped.
-                let _ = opened.lock().unwrap().recv();
+                let _ = opened.lock().recv();
             } else if step == Step::Rename && is_copy {
-                events.lock().unwrap().push("swap");
+                events.lock().push("swap");
             } else if step == Step::Sync && name == "db" {
-                events.lock().unwrap().push("commit");
+                events.lock().push("commit");
             } else if step == Step::Sync && is_copy {
                 copy_syncs.fetch_add(1, Ordering::Relaxed);
             }
@@ -92,7 +93,7 @@ async fn commits_continue_during_the_copy_and_a_compaction_waits_for_it() {
     drop(open);
     committed.await.unwrap().unwrap();
     defragmentation.await.unwrap();
-    assert_eq!(events.lock().unwrap().first(), Some(&"commit"));
+    assert_eq!(events.lock().first(), Some(&"commit"));
 
     // The compaction continues, and the next defragmentation waits for it.
     defrag::rewrite(&server).await.unwrap();
@@ -140,7 +141,7 @@ async fn shutdown_cancels_the_copy_and_removes_it() {
     drop(open);
     assert_eq!(defragmentation.await.unwrap_err().to_string(), Refusal::Stopped.to_string());
     member.stop().await;
-    assert!(!events.lock().unwrap().contains(&"swap"));
+    assert!(!events.lock().contains(&"swap"));
     for entry in std::fs::read_dir(server.config.db_path().parent().unwrap()).unwrap() {
         let name = entry.unwrap().file_name();
         assert!(!name.to_string_lossy().starts_with("db.tmp"), "{name:?}");

@@ -10,10 +10,11 @@
 mod record;
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use locks::{Condvar, Mutex, MutexGuard};
 use metrics::Counter;
 
 use crate::config::AuditOutputs;
@@ -211,7 +212,7 @@ impl Drop for Audit {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn wake(&self, mut state: MutexGuard<'_, State>) {
@@ -241,7 +242,7 @@ impl Shared {
                     return;
                 }
                 state.is_idle = true;
-                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                state = self.changed.wait(state);
             }
             state.writing_since = Some(Instant::now());
             let (count, next) = if let Some(switch) = state.switches.pop_front() {

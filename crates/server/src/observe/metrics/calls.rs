@@ -6,13 +6,14 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use locks::Mutex;
 use machine::Version;
 use metrics::{Buckets, Counter, Histogram, MILLISECOND};
 use tonic::body::Body;
@@ -194,7 +195,7 @@ impl Calls {
 
     /// Returns the client versions with their numbers of unary and of streaming calls, sorted.
     pub(crate) fn clients(&self) -> Vec<(String, [u64; 2])> {
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let mut clients = self.clients.lock().clone();
         clients.sort_unstable();
         clients
     }
@@ -218,7 +219,7 @@ impl Calls {
             .and_then(|value| std::str::from_utf8(value.as_bytes()).ok())
             .filter(|version| !version.is_empty() && version.len() <= VERSION_BYTES_MAX)
             .unwrap_or(UNKNOWN_VERSION);
-        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clients = self.clients.lock();
         let known = clients.iter().position(|(known, _)| known == version);
         let place = match known {
             Some(place) => place,

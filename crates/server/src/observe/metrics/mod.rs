@@ -27,9 +27,10 @@ pub(crate) mod scrub;
 pub(crate) mod text;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use locks::Mutex;
 use machine::Version;
 use metrics::{Buckets, Counter, Gauge, Histogram, MILLISECOND};
 use peer::metrics::PeerTable;
@@ -488,13 +489,13 @@ impl Promotions {
             }
             text => text,
         };
-        let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.failed.lock();
         *failed.entry(reason.to_owned()).or_default() += 1;
     }
 
     /// Returns the reasons with their counts, sorted.
     pub(crate) fn failures(&self) -> Vec<(String, u64)> {
-        let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = self.failed.lock();
         failed.iter().map(|(reason, count)| (reason.clone(), *count)).collect()
     }
 }
@@ -523,7 +524,7 @@ pub(crate) struct Checks {
 impl Checks {
     /// Records the result of a check.
     pub(crate) fn checked(&self, endpoint: &'static str, check: &'static str, is_well: bool) {
-        let mut named = self.named.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut named = self.named.lock();
         let figures = named.entry((check, endpoint)).or_default();
         if is_well { &figures.succeeded } else { &figures.failed }.count();
         figures.last.set(i64::from(is_well));
@@ -534,7 +535,7 @@ impl Checks {
         &self,
         show: impl FnOnce(&BTreeMap<(&'static str, &'static str), CheckFigures>),
     ) {
-        show(&self.named.lock().unwrap_or_else(PoisonError::into_inner));
+        show(&self.named.lock());
     }
 }
 

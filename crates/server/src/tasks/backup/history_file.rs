@@ -6,10 +6,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use archive::{HistoryIds, MemberState};
 use backend::OwnFile::{self, BackupHistory, BackupState};
+use locks::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use vfs::real::RealDir;
@@ -76,7 +77,7 @@ impl HistoryFiles {
 
     /// Makes the current content durable. Blocks.
     pub(super) fn save(&self) -> Result<(), String> {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.saved.lock();
         let (ids, state) = self.content.borrow().clone();
         if ids != saved.0 {
             self.write(BackupHistory, serde_json::json!(ids).to_string().as_bytes())?;

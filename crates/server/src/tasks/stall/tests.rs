@@ -1,8 +1,9 @@
 //! Tests with a member whose syncs hang.
 
-use std::sync::{Mutex, mpsc};
+use std::sync::mpsc;
 use std::time::Duration;
 
+use locks::Mutex;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, PutRequest};
 use stages::stall::Stage;
@@ -24,7 +25,7 @@ fn hang(disk: &FaultyDisk, suffix: &'static str) -> mpsc::Sender<()> {
     let ends = Mutex::new(ends);
     disk.set_rule(move |step, name| {
         if step == Step::Sync && name.ends_with(suffix) {
-            let _ = ends.lock().unwrap().recv();
+            let _ = ends.lock().recv();
         }
         Ok(())
     });

@@ -7,10 +7,11 @@ use std::future::Future as _;
 use std::io::{self, IoSlice};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
+use locks::{Mutex, MutexGuard};
 use memory::{Budget, Reservation};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
@@ -72,9 +73,8 @@ impl<S> Reader<S> {
         self.lock().escaper.turn_off();
     }
 
-    /// Poison is ignored: a panic ends the only task that uses the socket.
     fn lock(&self) -> MutexGuard<'_, Shared<S>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,6 +1,8 @@
 //! The version numbers of etcd: parsing, ordering, and the choice of the release to emulate.
 //!
-//! The releases and their differences are listed in [`crate::behaviour`].
+//! The releases and their differences are listed in `behaviour.rs`.
+
+mod behaviour;
 
 use std::fmt;
 
@@ -102,7 +104,9 @@ impl Version {
     }
 
     /// Returns true if this member can emulate only newer versions.
-    pub(crate) fn is_older_than_emulated(self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_older_than_emulated(self) -> bool {
         self < Self::EMULATED[0].of_cluster()
     }
 }

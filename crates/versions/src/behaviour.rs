@@ -6,8 +6,8 @@
 //!
 //! Each difference is a row of the table, and becomes a `const` method of [`Version`]. Other code calls these methods and never
 //! compares version numbers, which `cargo xtask tidy` checks. A row's range stays open unless etcd has ended the behaviour, so a
-//! new release behaves like the one before it until a row says otherwise. Crates below this one get plain booleans, such as
-//! [`mvcc::Rules`]. The versions of each flag are in the flag table of the crate `etcd`.
+//! new release behaves like the one before it until a row says otherwise. The stores get plain booleans, such as
+//! `mvcc::Rules`. The versions of each flag are in the flag table of the crate `config`.
 //!
 //! Upstream: the change logs of 3.5, 3.6 and 3.7.
 
@@ -225,26 +225,6 @@ impl Version {
         }
     }
 
-    /// Returns the behaviours of the key-value store.
-    #[inline]
-    #[must_use]
-    pub const fn mvcc_rules(self) -> mvcc::Rules {
-        mvcc::Rules {
-            refuses_unknown_order: self.refuses_unknown_sort_order(),
-            checks_in_order: self.checks_txn_in_order(),
-            checks_leases_first: self.checks_leases_first(),
-            answers_keys_from_index: self.answers_keys_from_index(),
-        }
-    }
-
-    /// Returns the behaviours of the auth store.
-    pub(crate) const fn auth_rules(self) -> auth::Rules {
-        auth::Rules {
-            shows_root_rights: self.shows_root_permissions(),
-            status_is_public: self.has_public_auth_status(),
-        }
-    }
-
     /// Returns the number that the table's ranges are matched with. Other major versions are before or after all of them.
     #[inline]
     const fn minor_of_v3(self) -> u32 {
@@ -283,13 +263,6 @@ mod tests {
         }
         for release in RELEASES {
             assert_eq!(release.lowest_safe.of_cluster(), release.emulated.of_cluster());
-        }
-    }
-
-    #[test]
-    fn mvcc_rules_of_a_minor_version_agree_with_the_table() {
-        for version in Version::EMULATED {
-            assert_eq!(mvcc::Rules::of_minor(version.minor), version.mvcc_rules(), "{version}");
         }
     }
 }
