@@ -9,7 +9,7 @@ step_format() {
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
     shellcheck --external-sources --check-sourced .ci/{run,long,container,packages,self-test} tests/{benchmarks,embedding}/run \
-        tests/upgrade/{build,run} tests/conformance/prepare crates/testkit/tests/fixtures/released/{add,interface} \
+        tests/upgrade/{build,run} tests/conformance/prepare crates/testing/testkit/tests/fixtures/released/{add,interface} \
         tests/kubernetes/{cluster,add-volumes,scripts/*} tests/manual/*.sh
     .ci/self-test
     conda_install actionlint actionlint
@@ -187,7 +187,7 @@ step_attacks() {
     "$bin/testkit" canary
 }
 
-# The HTTP/2 conformance suite, against a minimal server built on `crates/http2` and against a member.
+# The HTTP/2 conformance suite, against a minimal server built on `crates/network/http2` and against a member.
 step_h2spec() {
     tests/h2spec/run "$bin"
 }

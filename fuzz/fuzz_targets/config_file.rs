@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| flags::fuzz::config_file(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| config_reader::fuzz::config_file(bytes));

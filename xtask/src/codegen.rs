@@ -1,10 +1,10 @@
 //! Generates Rust code from `.proto` files, without protoc: protox compiles them, prost and tonic generate the code.
 //!
-//! Messages go to `crates/proto/src/gen` (without tonic). Services go to `crates/rpc/src/gen`, whose stubs refer to
+//! Messages go to `crates/base/proto/src/gen` (without tonic). Services go to `crates/network/rpc/src/gen`, whose stubs refer to
 //! the messages of `proto` through `extern_path`. Messages and stubs for a trace collector go to
-//! `crates/otlp/src/gen`. The output is checked in, so that a build does not need these tools.
+//! `crates/network/otlp/src/gen`. The output is checked in, so that a build does not need these tools.
 //!
-//! For the JSON gateway this also writes descriptors to `crates/rpc/src/gen/api.binpb`. Their fields have etcd's
+//! For the JSON gateway this also writes descriptors to `crates/network/rpc/src/gen/api.binpb`. Their fields have etcd's
 //! own names (`ID`, `peerURLs`), which the generated code cannot use because of the conventions of Rust and prost.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 use protox::file::{File, FileResolver, IncludeFileResolver};
 use protox::prost_reflect::prost_types::{DescriptorProto, FileDescriptorSet};
 
-/// Files of `crates/proto/proto`.
+/// Files of `crates/base/proto/proto`.
 const PROTO_FILES: &[&str] = &[
     "authpb/auth.proto",
     "etcdserverpb/raft_internal.proto",
@@ -52,15 +52,15 @@ pub(crate) enum Mode {
 
 /// Generates all code, and writes or compares it.
 pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
-    let proto_include = root.join("crates/proto/proto");
-    let rpc_include = root.join("crates/rpc/proto");
+    let proto_include = root.join("crates/base/proto/proto");
+    let rpc_include = root.join("crates/network/rpc/proto");
 
-    let api =
-        protox::compile(PROTO_FILES, [&proto_include]).context("compile crates/proto/proto")?;
+    let api = protox::compile(PROTO_FILES, [&proto_include])
+        .context("compile crates/base/proto/proto")?;
     let others = protox::compile(["health/health.proto", "retcd/operations.proto"], [&rpc_include])
-        .context("compile crates/rpc/proto")?;
-    let traces = protox::compile(["trace.proto"], [root.join("crates/otlp/proto")])
-        .context("compile crates/otlp/proto")?;
+        .context("compile crates/network/rpc/proto")?;
+    let traces = protox::compile(["trace.proto"], [root.join("crates/network/otlp/proto")])
+        .context("compile crates/network/otlp/proto")?;
 
     let messages =
         generate(|out| prost_config(out).compile_fds(api.clone()).context("generate messages"))?;
@@ -78,9 +78,9 @@ pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
     let traces = generate(|out| generate_services(out, traces))?;
 
     let mut differences = Vec::new();
-    differences.extend(write_or_compare(&root.join("crates/proto/src/gen"), &messages, mode)?);
-    differences.extend(write_or_compare(&root.join("crates/rpc/src/gen"), &stubs, mode)?);
-    differences.extend(write_or_compare(&root.join("crates/otlp/src/gen"), &traces, mode)?);
+    differences.extend(write_or_compare(&root.join("crates/base/proto/src/gen"), &messages, mode)?);
+    differences.extend(write_or_compare(&root.join("crates/network/rpc/src/gen"), &stubs, mode)?);
+    differences.extend(write_or_compare(&root.join("crates/network/otlp/src/gen"), &traces, mode)?);
     if mode == Mode::Check && !differences.is_empty() {
         let names: Vec<String> =
             differences.iter().map(|path| path.display().to_string()).collect();
@@ -165,7 +165,7 @@ fn api_descriptors(include: &Path) -> Result<Vec<u8>> {
     let resolver = EtcdNames(IncludeFileResolver::new(include.to_owned()));
     let mut compiler = protox::Compiler::with_file_resolver(resolver);
     compiler.include_imports(true);
-    compiler.open_files(API_FILES).context("compile crates/proto/proto under etcd's names")?;
+    compiler.open_files(API_FILES).context("compile crates/base/proto/proto under etcd's names")?;
     Ok(compiler.encode_file_descriptor_set())
 }
 

@@ -20,7 +20,7 @@ const USAGE: &str = "\
 usage: cargo xtask <task>
 
   check               run rustfmt, clippy and the tests; does not need root
-  codegen [--check]   generate the code in src/gen of crates/proto, rpc and otlp from the .proto files;
+  codegen [--check]   generate the code in src/gen of crates/base/proto, rpc and otlp from the .proto files;
                       with --check: fail when what is checked in differs
   dist [--target TRIPLE] [--programs FOLDER | --pgo FILE]
                       build the packages that users install, in target/packages; with --programs: from existing binaries

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use pflag::{Flags, Kind, flag};
+use cmdline::{Flags, Kind, flag};
 use proxy::gateway::{Gateway, Options, StartError, Target};
 use server::systemd;
 

@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use flags::proxy::{FLAGS, listen_tls, upstream_tls};
-use pflag::Flags;
+use cmdline::Flags;
+use config_reader::proxy::{FLAGS, listen_tls, upstream_tls};
 use proxy::grpc::{GrpcProxy, Options, Registration};
 use server::systemd;
 

@@ -8,10 +8,10 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use config_reader::{Notice, Parsed, Stop};
 use etcd_program::discovery::Discovery;
 use etcd_program::log::print_stderr;
 use etcd_program::{descriptors, discovery, gateway, grpc_proxy, log, memory, os_text};
-use flags::{Notice, Parsed, Stop};
 use server::signal::StopSignals;
 use server::{BoundMember, V2ProxyOptions, systemd, version};
 use tokio::signal::unix::{SignalKind, signal};
@@ -56,12 +56,12 @@ fn run_command(args: &[String], environment: &[(String, String)]) -> ExitCode {
         [first, rest @ ..] if first == "ask-peers" => (true, rest),
         all => (false, all),
     };
-    match flags::read(own_args, environment) {
+    match config_reader::read(own_args, environment) {
         Ok(parsed) if only_asks => ask_peers(&parsed.config),
         Ok(parsed) => run(args, parsed),
         Err(Stop::Help) => {
-            print_stderr(flags::USAGE);
-            print_stdout(&flags::long_help());
+            print_stderr(config_reader::USAGE);
+            print_stdout(&config_reader::long_help());
             ExitCode::SUCCESS
         }
         Err(Stop::Version) => {
@@ -72,7 +72,7 @@ fn run_command(args: &[String], environment: &[(String, String)]) -> ExitCode {
             ExitCode::SUCCESS
         }
         Err(Stop::Usage(why)) => {
-            print_stderr(&format!("{}\n{}", log::without_passwords(&why), flags::USAGE));
+            print_stderr(&format!("{}\n{}", log::without_passwords(&why), config_reader::USAGE));
             ExitCode::from(USAGE)
         }
         Err(Stop::Printed(why)) => {
@@ -439,15 +439,19 @@ fn without_secrets(args: &[String]) -> Vec<String> {
             let bare = arg.trim_start_matches('-');
             let flag = std::mem::replace(&mut previous, bare);
             match bare.split_once('=') {
-                _ if was_secret || flags::without_store_credentials(flag, arg) != arg => {
+                _ if was_secret || config_reader::without_store_credentials(flag, arg) != arg => {
                     "***".to_owned()
                 }
-                Some((name, value)) if flags::without_store_credentials(name, value) != value => {
+                Some((name, value))
+                    if config_reader::without_store_credentials(name, value) != value =>
+                {
                     format!("--{name}=***")
                 }
-                Some((name, _)) if flags::may_have_password(name) => format!("--{name}=***"),
+                Some((name, _)) if config_reader::may_have_password(name) => {
+                    format!("--{name}=***")
+                }
                 _ => {
-                    is_secret = arg.starts_with('-') && flags::may_have_password(bare);
+                    is_secret = arg.starts_with('-') && config_reader::may_have_password(bare);
                     log::without_passwords(arg)
                 }
             }
@@ -533,7 +537,7 @@ mod tests {
 
     #[test]
     fn library_has_the_defaults_of_the_flags() {
-        let mut of_flags = flags::read(&["--data-dir=d".to_owned()], &[]).unwrap().config;
+        let mut of_flags = config_reader::read(&["--data-dir=d".to_owned()], &[]).unwrap().config;
         // This list is only for the log and the metrics. The effects of the gates have fields of their own.
         of_flags.features.clear();
         // And this one is only for `etcdctl config show`.

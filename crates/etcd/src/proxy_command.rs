@@ -1,6 +1,6 @@
 //! The command lines of `etcd gateway` and `etcd grpc-proxy`: their subcommand `start`, help texts and exit codes.
 //!
-//! The syntax is that of [`pflag`], which differs from the member's. Flags may stand before the subcommand. There are no
+//! The syntax is that of [`cmdline`], which differs from the member's. Flags may stand before the subcommand. There are no
 //! environment variables and no configuration file.
 //!
 //! Upstream: `server/etcdmain/{gateway,grpc_proxy}.go` (3.6.16).
@@ -8,7 +8,7 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use pflag::{Error, Flag, Flags, Kind, flag};
+use cmdline::{Error, Flag, Flags, Kind, flag};
 
 use crate::log::print_stderr;
 
@@ -58,10 +58,10 @@ impl Command {
     pub(crate) fn read(&self, args: &[String]) -> Result<Flags, Stop> {
         // Cobra takes the word after `--x` for a value even if it does not know the flag.
         let takes_value = |flag: &str| flag.starts_with("--") && flag != "--help";
-        if pflag::positional(args, takes_value).next().is_none_or(|(_, word)| word != "start") {
+        if cmdline::positional(args, takes_value).next().is_none_or(|(_, word)| word != "start") {
             return Err(Stop::Help(self.overview()));
         }
-        match pflag::parse(self.flags, args) {
+        match cmdline::parse(self.flags, args) {
             Ok((flags, _)) => Ok(flags),
             Err(Error::Help) => {
                 Err(Stop::Help(format!("start the {}\n\n{}", self.subject, self.usage())))
@@ -81,7 +81,7 @@ impl Command {
     fn usage(&self) -> String {
         let mut flags = [self.flags, &[HELP]].concat();
         flags.sort_by_key(|flag| flag.name);
-        format!("Usage:\n  etcd {} start [flags]\n\nFlags:\n{}", self.name, pflag::usages(&flags))
+        format!("Usage:\n  etcd {} start [flags]\n\nFlags:\n{}", self.name, cmdline::usages(&flags))
     }
 }
 

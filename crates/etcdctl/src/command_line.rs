@@ -1,26 +1,26 @@
-//! Parses the arguments into a command with its flags, and reports errors. The syntax is that of etcd's tools ([`pflag`]).
+//! Parses the arguments into a command with its flags, and reports errors. The syntax is that of etcd's tools ([`cmdline`]).
 //!
 //! Upstream: spf13/cobra and spf13/pflag as etcdctl 3.5 sets them up.
 
 use std::ffi::OsString;
 
-use pflag::{Flag, Flags};
+use cmdline::{Flag, Flags};
 
 use crate::Failure;
 use crate::help;
 use crate::spec::{Command, GLOBAL, HELP};
 use crate::terminal;
 
-pub use pflag::{Invocation, Refusal};
+pub use cmdline::{Invocation, Refusal};
 
 /// Finds the command and parses its flags.
 pub fn parse<'s>(root: &'s Command, arguments: &[OsString]) -> Result<Invocation<'s>, Refusal<'s>> {
-    pflag::parse_command(root, &common(), arguments)
+    cmdline::parse_command(root, &common(), arguments)
 }
 
 /// Answers the call of a completion script; `None` if the arguments are a command line.
 pub(crate) fn complete(root: &Command, arguments: &[OsString]) -> Option<String> {
-    pflag::completion::answer(root, &common(), arguments)
+    cmdline::completion::answer(root, &common(), arguments)
 }
 
 /// The flags that all commands have.
@@ -44,7 +44,7 @@ pub(crate) fn report(refusal: Refusal<'_>) -> Failure {
 /// Parses a line of a transaction or an interactive watch, with the flags of the command that it stands for.
 pub fn parse_line(flags: &[Flag], words: &[Vec<u8>]) -> Result<(Flags, Vec<Vec<u8>>), String> {
     let flags = [flags, &[HELP]].concat();
-    pflag::parse(&flags, words).map_err(|error| error.to_string())
+    cmdline::parse(&flags, words).map_err(|error| error.to_string())
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub(crate) use member::check_urls;
 use std::pin::Pin;
 
 use client::Client;
-use pflag::{Action, Command, completion};
+use cmdline::{Action, Command, completion};
 
 use crate::command_line::Invocation;
 use crate::globals::Globals;
@@ -78,7 +78,7 @@ pub(crate) fn options(_: &Invocation<'_>) -> Outcome {
 /// `help [command...]`
 pub(crate) fn help_command(invocation: &Invocation<'_>) -> Outcome {
     let Some(root) = invocation.path.first().copied() else { return Ok(()) };
-    let path = pflag::help_topic(root, &invocation.arguments).unwrap_or_else(|unknown| {
+    let path = cmdline::help_topic(root, &invocation.arguments).unwrap_or_else(|unknown| {
         terminal::error_line(&unknown);
         vec![root]
     });

@@ -22,8 +22,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use client::{Client, DiscoveredEndpoint, Endpoint, FailedAttempt, Options, Scheme};
+use cmdline::{Flag, Flags, Kind};
 use gotext::strconv;
-use pflag::{Flag, Flags, Kind};
 use tokio::time::Instant;
 
 use crate::command_line::Invocation;
@@ -370,7 +370,7 @@ fn unquoted(value: &str) -> &str {
 const SHADOWED: &str = "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))";
 
 fn variable(flag: &str) -> String {
-    pflag::variable(PREFIX, flag)
+    cmdline::variable(PREFIX, flag)
 }
 
 /// A flag's value from the command line, else from the environment, else the default.

@@ -4,7 +4,7 @@
 //!
 //! Upstream: etcdctl/ctlv3/help.go (3.5). The wording is ours.
 
-use pflag::{Flag, Kind};
+use cmdline::{Flag, Kind};
 
 use crate::spec::{Command, GLOBAL, HELP};
 
@@ -48,7 +48,7 @@ pub fn help(path: &[&Command]) -> String {
 
 /// The flags that all commands have, as `options` of etcdctl 3.7 lists them.
 pub fn options() -> String {
-    format!("The following options can be passed to any command:\n\n{}", pflag::usages(GLOBAL))
+    format!("The following options can be passed to any command:\n\n{}", cmdline::usages(GLOBAL))
 }
 
 /// Lists all commands below this one that have no subcommands, sorted by name.

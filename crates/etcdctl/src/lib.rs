@@ -21,8 +21,8 @@ pub mod spec;
 mod terminal;
 mod v2;
 
+pub use cmdline::{Exit, Failure};
 pub use commands::txn::{argify, parse_compare};
-pub use pflag::{Exit, Failure};
 
 use std::ffi::OsString;
 

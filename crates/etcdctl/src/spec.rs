@@ -7,13 +7,13 @@ mod member;
 mod operations;
 mod tools;
 
-use pflag::completion::completion;
-use pflag::{Flag, Kind, flag, group, leaf};
+use cmdline::completion::completion;
+use cmdline::{Flag, Kind, flag, group, leaf};
 use proto::etcdserverpb::downgrade_request::DowngradeAction;
 
 use crate::commands;
 
-pub use pflag::Command;
+pub use cmdline::Command;
 
 const fn switch(name: &'static str, help: &'static str) -> Flag {
     flag(name, Kind::Bool, "false", help)

@@ -7,8 +7,8 @@ use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bootstrap::BackupOptions;
+use cmdline::Failure;
 use machine::EntrySubject;
-use pflag::Failure;
 
 use crate::files::{check_database, member_dirs, recorded_damage};
 use crate::places::Places;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use cmdline::{Failure, Flag, Flags, Kind, flag, group, leaf};
 use gotext::shell_quote;
-use pflag::{Failure, Flag, Flags, Kind, flag, group, leaf};
 use pki::{ClientOptions, InitOptions, Party, Pki, Step, format_time};
 use serde_json::json;
 

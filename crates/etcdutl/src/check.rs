@@ -15,8 +15,8 @@ use bootstrap::Dirs;
 use bootstrap::check::{
     Access, CheckOptions, Facts, Finding, Kind, Report, check_access, check_database, check_member,
 };
+use cmdline::{Exit, Failure, Flag, Kind as FlagKind, flag};
 use machine::{Quota, Version};
-use pflag::{Exit, Failure, Flag, Kind as FlagKind, flag};
 use serde_json::{Value, json};
 use vfs::real::RealDir;
 use vfs::{Dir, overlay};

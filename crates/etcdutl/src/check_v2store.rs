@@ -3,7 +3,7 @@
 //! Upstream: `etcdutl/etcdutl/check_command.go` (3.5.36).
 
 use bootstrap::V2Content;
-use pflag::Failure;
+use cmdline::Failure;
 
 use crate::files::member_dirs;
 use crate::{Invocation, Outcome, print};

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-use pflag::Failure;
+use cmdline::Failure;
 use vfs::Dir;
 use vfs::real::RealDir;
 

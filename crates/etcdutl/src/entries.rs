@@ -9,8 +9,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
+use cmdline::{Failure, Flag, Kind, flag};
 use machine::{Committed, DecodedRequest, Payload, decode_request, op_name};
-use pflag::{Failure, Flag, Kind, flag};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
 use proto::raftpb;

@@ -7,7 +7,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
 use bootstrap::Dirs;
-use pflag::Failure;
+use cmdline::Failure;
 use vfs::real::{Owner, RealDir};
 
 use crate::input::Input;

@@ -2,8 +2,8 @@
 //!
 //! Upstream: `etcdutl/etcdutl/hashkv_command.go` (3.6.14). Differs: opens the file for reading only.
 
+use cmdline::Failure;
 use mvcc::{Error, HashKv, RequestError, RevisionHash};
-use pflag::Failure;
 
 use crate::output::{Figure, Format};
 use crate::{Invocation, Outcome, log, status};

@@ -1,6 +1,6 @@
 //! Help texts in cobra's layout, which etcdutl uses as it is. The wording is ours.
 
-use pflag::{Flag, usages};
+use cmdline::{Flag, usages};
 
 use crate::spec::{Command, GLOBAL, HELP};
 

@@ -10,7 +10,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pflag::Failure;
+use cmdline::Failure;
 use vfs::Dir;
 use vfs::real::single_file;
 

@@ -1,7 +1,7 @@
 //! `etcdutl`: works on the files of members that do not run, with the flags, outputs and exit codes of etcd 3.5. Commands that 3.5
 //! does not have are like those of the first version with them.
 //!
-//! How a command runs: `spec` has the table of commands and flags, by which [`pflag`] parses the arguments; a module of its own
+//! How a command runs: `spec` has the table of commands and flags, by which [`cmdline`] parses the arguments; a module of its own
 //! checks the arguments, calls the crate that does the work, and prints the result. `log` prints the progress of long commands.
 //!
 //! As in etcd, `etcdctl` still has some of these commands. It calls the same functions: [`status()`], [`restore()`] and [`defrag()`].
@@ -39,7 +39,7 @@ pub mod version;
 use std::ffi::OsString;
 use std::io::Write as _;
 
-use pflag::{Action, Exit, Failure, Invocation, Refusal, completion};
+use cmdline::{Action, Exit, Failure, Invocation, Refusal, completion};
 
 use crate::spec::COMMON;
 
@@ -70,7 +70,7 @@ fn dispatch(arguments: &[OsString], commit: &str) -> Outcome {
     if let Some(answer) = completion::answer(&root, COMMON, arguments) {
         return print(&answer);
     }
-    let invocation = pflag::parse_command(&root, COMMON, arguments).map_err(refuse)?;
+    let invocation = cmdline::parse_command(&root, COMMON, arguments).map_err(refuse)?;
     let Some(command) = invocation.path.last().copied() else { return Ok(()) };
     if invocation.flags.bool("help") {
         return print(&help::usage(&invocation.path));
@@ -100,7 +100,7 @@ fn dispatch(arguments: &[OsString], commit: &str) -> Outcome {
 /// `help [command...]`
 fn help_command(invocation: &Invocation<'_>) -> Outcome {
     let Some(root) = invocation.path.first().copied() else { return Ok(()) };
-    let path = pflag::help_topic(root, &invocation.arguments).unwrap_or_else(|unknown| {
+    let path = cmdline::help_topic(root, &invocation.arguments).unwrap_or_else(|unknown| {
         print_error(&format!("{unknown}\n"));
         vec![root]
     });

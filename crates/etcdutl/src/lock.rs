@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use pflag::Flags;
+use cmdline::Flags;
 
 use crate::Invocation;
 

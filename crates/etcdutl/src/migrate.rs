@@ -3,9 +3,9 @@
 //! Upstream: `etcdutl/etcdutl/migrate_command.go` (3.7.4). Differs: a running member is reported instead of waited for.
 
 use bootstrap::{MigrateError, Migration};
+use cmdline::Failure;
 use gotext::strconv;
 use machine::Version;
-use pflag::Failure;
 
 use crate::files::{check_database, member_dirs};
 use crate::log::{self, text};

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bootstrap::{V2Key, V2Keys};
+use cmdline::{Failure, Flag, Kind, flag};
 use gotext::strconv;
-use pflag::{Failure, Flag, Kind, flag};
 use vfs::Dir;
 use vfs::real::RealDir;
 

@@ -4,7 +4,7 @@
 
 use std::fmt::Display;
 
-use pflag::{Exit, Failure};
+use cmdline::{Exit, Failure};
 
 use crate::{Invocation, Outcome, print};
 

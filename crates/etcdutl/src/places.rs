@@ -11,7 +11,7 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 
 use bootstrap::RestoreTarget;
-use pflag::Failure;
+use cmdline::Failure;
 use vfs::Dir;
 use vfs::real::RealDir;
 

@@ -5,7 +5,7 @@
 
 use address::Url;
 use bootstrap::{FoundingOptions, RestoreOptions, Restored};
-use pflag::{Failure, Flags};
+use cmdline::{Failure, Flags};
 
 use crate::input::Input;
 use crate::log::{self, list, text};

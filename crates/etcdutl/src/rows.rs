@@ -9,8 +9,8 @@ use std::path::Path;
 
 use backend::schema::{Bucket, Revision, RowKey};
 use backend::{HashRule, View};
+use cmdline::{Failure, Flag, Kind, flag};
 use gotext::strconv::quote;
-use pflag::{Failure, Flag, Kind, flag};
 use prost::Message as _;
 use proto::authpb::{Role, User};
 use proto::etcdserverpb::{AlarmMember, AlarmType};

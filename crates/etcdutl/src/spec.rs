@@ -1,11 +1,11 @@
 //! The table of commands and flags. Parsing and help are both made from it.
 
-use pflag::completion::completion;
-use pflag::{Flag, Kind, flag, group, leaf as command};
+use cmdline::completion::completion;
+use cmdline::{Flag, Kind, flag, group, leaf as command};
 
 use crate::{archived, bbolt, certificates, version};
 
-pub(crate) use pflag::Command;
+pub(crate) use cmdline::Command;
 
 /// `-h` of every command.
 pub(crate) const HELP: Flag =

@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 
 use backend::schema::{Revision, RowKey, meta};
 use backend::{Passed, Summary, View};
+use cmdline::Failure;
 use machine::Version;
-use pflag::Failure;
 use prost::Message as _;
 use proto::mvccpb::KeyValue;
 use vfs::OpenMode;

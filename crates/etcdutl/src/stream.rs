@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io::{BufWriter, StdoutLock, Write as _};
 
-use pflag::{Exit, Failure};
+use cmdline::{Exit, Failure};
 
 use crate::output::Format;
 use crate::{Invocation, Outcome};

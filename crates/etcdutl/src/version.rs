@@ -2,8 +2,8 @@
 //!
 //! It decides what the tools say where versions differ, and nothing else: they have the commands and flags of all versions.
 
+use cmdline::{Action, Command, Flag, Flags, Kind, flag, group};
 use machine::Version;
-use pflag::{Action, Command, Flag, Flags, Kind, flag, group};
 
 /// The variable that `etcd` reads too.
 const VARIABLE: &str = "ETCD_EMULATED_VERSION";

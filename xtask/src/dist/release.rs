@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail};
 use super::tools;
 
 /// The file with etcd's numbers, and the text before the first of them.
-const ETCD_VERSION_FILE: &str = "crates/versions/src/behaviour.rs";
+const ETCD_VERSION_FILE: &str = "crates/base/versions/src/behaviour.rs";
 const ETCD_VERSION_START: &str = "emulated: Version::v3(";
 
 /// A release for one architecture.

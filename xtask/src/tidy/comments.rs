@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn doc_comment_of_generated_code_is_not_checked() {
-        assert!(is_our_code("crates/raft/src/lib.rs"));
-        assert!(!is_our_code("crates/proto/src/gen/raftpb.rs"));
+        assert!(is_our_code("crates/consensus/raft/src/lib.rs"));
+        assert!(!is_our_code("crates/base/proto/src/gen/raftpb.rs"));
         assert!(!is_our_code("docs/dev/testing.md"));
     }
 }

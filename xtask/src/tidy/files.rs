@@ -118,9 +118,9 @@ mod tests {
 
     #[test]
     fn module_doc_is_needed_in_modules_only() {
-        assert!(needs_doc("crates/raft/src/lib.rs"));
-        assert!(!needs_doc("crates/proto/src/gen/raftpb.rs"));
-        assert!(!needs_doc("crates/raft/src/log/tests.rs"));
-        assert!(!needs_doc("crates/raft/tests/interaction.rs"));
+        assert!(needs_doc("crates/consensus/raft/src/lib.rs"));
+        assert!(!needs_doc("crates/base/proto/src/gen/raftpb.rs"));
+        assert!(!needs_doc("crates/consensus/raft/src/log/tests.rs"));
+        assert!(!needs_doc("crates/consensus/raft/tests/interaction.rs"));
     }
 }

@@ -3,7 +3,6 @@
 //! Needs no other program. cargo-deny checks licences, sources and bans, by `deny.toml`.
 
 mod advisories;
-mod bans;
 mod comments;
 mod dependencies;
 mod files;
@@ -24,7 +23,6 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     dependencies::check(&metadata, &mut complaints);
     files::check(root, &metadata, &mut complaints)?;
     comments::check(root, &mut complaints)?;
-    bans::check(root, &mut complaints)?;
     advisories::check(root, &mut complaints)?;
     links::check(root, &mut complaints)?;
     release::check(root, &mut complaints)?;

@@ -6,18 +6,18 @@ use std::path::Path;
 use anyhow::{Context, Result};
 
 /// The file with the table.
-const TABLE: &str = "crates/versions/src/behaviour.rs";
+const TABLE: &str = "crates/base/versions/src/behaviour.rs";
 
 /// Files and folders that may compare minor versions.
 const EXEMPT: &[&str] = &[
     TABLE,
-    "crates/versions/src/lib.rs",
+    "crates/base/versions/src/lib.rs",
     // Each has a function that takes a minor version, for callers without the table. The member does not use them.
-    "crates/mvcc/src/rules.rs",
-    "crates/rpc/src/errors.rs",
+    "crates/state/mvcc/src/rules.rs",
+    "crates/network/rpc/src/errors.rs",
     // These check the product from outside, so they must not rely on its table.
-    "crates/bench/",
-    "crates/testkit/",
+    "crates/testing/bench/",
+    "crates/testing/testkit/",
 ];
 
 /// Operators as rustfmt writes them. The spaces tell them from `=>` and from generics.
@@ -123,8 +123,12 @@ mod tests {
 
     #[test]
     fn table_and_tests_may_compare_version_numbers() {
-        assert!(is_checked("crates/flags/src/file.rs"));
-        for path in [TABLE, "crates/flags/src/tests.rs", "crates/mvcc/tests/model.rs"] {
+        assert!(is_checked("crates/settings/config-reader/src/file.rs"));
+        for path in [
+            TABLE,
+            "crates/settings/config-reader/src/tests.rs",
+            "crates/state/mvcc/tests/model.rs",
+        ] {
             assert!(!is_checked(path), "{path}");
         }
     }

@@ -12,7 +12,7 @@
 //!                                   └──► prune      which objects can be deleted
 //! ```
 //!
-//! This crate does no I/O; `archive-store` moves the bytes.
+//! This crate does no I/O; `backup-store` moves the bytes.
 //!
 //! Invariants
 //! - a backup counts only once it has a manifest;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use archive::Object;
+use backup_format::Object;
 use bytes::Bytes;
 
 use crate::folder::{Folder, NewFile};

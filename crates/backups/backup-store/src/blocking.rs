@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::{fmt, thread};
 
-use archive::{FormatError, Manifest, SEGMENT_BYTES_MAX, Segment, SegmentName};
+use backup_format::{FormatError, Manifest, SEGMENT_BYTES_MAX, Segment, SegmentName};
 use bytes::{Buf as _, Bytes};
 use tokio::runtime::{Builder, Runtime};
 

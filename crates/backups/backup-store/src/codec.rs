@@ -11,7 +11,7 @@ use std::sync::mpsc;
 
 use age::stream::StreamWriter;
 use age::x25519::{Identity, Recipient};
-use archive::Encoding;
+use backup_format::Encoding;
 
 use crate::Error;
 

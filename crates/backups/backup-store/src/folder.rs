@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Name, Object, TEMPORARY_SUFFIX};
+use backup_format::{Name, Object, TEMPORARY_SUFFIX};
 use bytes::Bytes;
 use vfs::real::RealDir;
 use vfs::{Dir, OpenMode};

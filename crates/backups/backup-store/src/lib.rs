@@ -9,7 +9,7 @@
 //! - Objects move in pieces of 8 MiB, and each step has the timeout of the [`Options`]. An object appears completely or not at all.
 //! - `codec` compresses and encrypts. A [`Store`] has only public keys; a [`BlockingStore`] decrypts.
 //! - Without the features `s3` and `compression`, the modules in `left_out` refuse the settings that need them.
-//! - Dropping a future cancels it. [`archive::Catalog::prune`] later finds the objects that an interrupted call has left.
+//! - Dropping a future cancels it. [`backup_format::Catalog::prune`] later finds the objects that an interrupted call has left.
 //! - Errors and `Debug` output never contain credentials. They also omit URLs that failed to parse, and the bodies of error
 //!   responses, in which servers echo the key and the session token.
 
@@ -28,7 +28,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use archive::FormatError;
+use backup_format::FormatError;
 
 pub use blocking::BlockingStore;
 pub use codec::{Codec, Identities};
@@ -159,7 +159,7 @@ pub enum Error {
     #[error("backup {chain} is encrypted, and {reason}")]
     Key {
         /// The chain.
-        chain: archive::ChainId,
+        chain: backup_format::ChainId,
         /// Whether the key is missing or wrong.
         reason: &'static str,
     },

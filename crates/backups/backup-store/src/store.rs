@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use archive::{Encoding, FormatError, Name};
+use backup_format::{Encoding, FormatError, Name};
 use bytes::Bytes;
 
 use crate::backend::Backend;

@@ -17,7 +17,7 @@ use std::process::Command;
 use proc_macro::TokenStream;
 
 /// The file that has the commit in a source archive, from the root of the workspace.
-const ARCHIVED_COMMIT: &str = "crates/buildinfo/archived-commit";
+const ARCHIVED_COMMIT: &str = "crates/base/buildinfo/archived-commit";
 
 /// Fixed, because git's own abbreviation depends on the clone, and builds of one commit must be identical.
 const DIGITS: usize = 12;

@@ -19,7 +19,7 @@ fn repository() -> TempDir {
     let root = folder.path();
     fs::create_dir_all(root.join(ARCHIVED_COMMIT).parent().unwrap()).unwrap();
     fs::write(root.join(ARCHIVED_COMMIT), "$Format:%H$\n").unwrap();
-    fs::write(root.join(".gitattributes"), include_str!("../../../.gitattributes")).unwrap();
+    fs::write(root.join(".gitattributes"), include_str!("../../../../.gitattributes")).unwrap();
     for line in ["init", "add .", "commit -m first"] {
         git(root, line);
     }

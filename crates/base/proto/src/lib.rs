@@ -1,6 +1,6 @@
 //! The protobuf messages of etcd 3.7: those of the client API, those between members, and those stored on disk.
 //!
-//! Each protobuf package is a module, generated from the files in `crates/proto/proto` by `cargo xtask codegen` and checked in.
+//! Each protobuf package is a module, generated from the files in `crates/base/proto/proto` by `cargo xtask codegen` and checked in.
 //! Service stubs are in `rpc`, and this crate does not interpret messages. Handwritten are [`nested`] (transactions that are
 //! nested deeper than prost decodes), [`text`] (names that are not UTF-8), and the `Debug` implementations that omit secrets.
 //!

@@ -120,7 +120,7 @@
 //!
 //! Rules that etcd has above its raft: waiting for a leader instead of dropping a proposal, retrying reads, dropping
 //! messages to members that were removed, making and sending the real snapshot, checking changes of membership against
-//! the health of the group. They belong to `replica` and `server`.
+//! the health of the group. They belong to `raft-driver` and `server`.
 
 pub mod codec;
 pub mod confchange;

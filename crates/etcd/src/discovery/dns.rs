@@ -175,7 +175,7 @@ mod tests {
         ]
         .map(str::to_owned)
         .to_vec();
-        let config = flags::read(&args, &[]).unwrap().config;
+        let config = config_reader::read(&args, &[]).unwrap().config;
         members(dns, &config, "example.com", suffix).await.map_err(|error| error.to_string())
     }
 

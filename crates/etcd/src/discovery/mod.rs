@@ -10,7 +10,7 @@ mod dns;
 mod registry;
 mod v2;
 
-pub use flags::{Discovery, Registry, V2Discovery};
+pub use config_reader::{Discovery, Registry, V2Discovery};
 use server::Config;
 use server::config::{ClusterState, Url, parse_initial_cluster};
 pub use v2::KeysError;

@@ -37,7 +37,8 @@ fn check_log_line(line: &str) {
 fn version_names_a_commit_of_the_source_tree() {
     let commit = commit();
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let archived = std::fs::read_to_string(root.join("crates/buildinfo/archived-commit")).unwrap();
+    let archived =
+        std::fs::read_to_string(root.join("crates/base/buildinfo/archived-commit")).unwrap();
     // Not only `HEAD`, which may have moved since the build.
     let mut git = Command::new("git");
     let history = git.current_dir(root).args(["--git-dir=.git", "rev-list", "HEAD"]).timed_output();

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Client, Delete, Get, Keys};
+use cmdline::Flags;
 use gotext::strconv;
-use pflag::Flags;
 use proto::etcdserverpb::CompactionRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;

@@ -2,8 +2,8 @@
 //! requests.
 
 use bytes::Bytes;
+use cmdline::Flags;
 use gotext::strconv;
-use pflag::Flags;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
 

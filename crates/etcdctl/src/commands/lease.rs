@@ -11,7 +11,7 @@ use crate::{Exit, Failure};
 pub(crate) fn grant(invocation: &Invocation<'_>) -> Outcome {
     let argument = invocation.only_argument("lease grant command needs TTL argument")?;
     let ttl = strconv::parse_int(&text(argument), 10).map_err(|error| {
-        let meant = pflag::flag("ttl", pflag::Kind::Int, "", "").suggestion(&text(argument));
+        let meant = cmdline::flag("ttl", cmdline::Kind::Int, "", "").suggestion(&text(argument));
         Failure::arguments(format!("bad TTL ({error}){meant}"))
     })?;
     run(invocation, async |globals| {

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, Endpoint, Watch};
+use cmdline::Flags;
 use gotext::strconv;
-use pflag::Flags;
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::Event;
 use proto::mvccpb::event::EventType;

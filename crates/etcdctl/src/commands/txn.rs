@@ -17,8 +17,8 @@
 use std::io::BufRead;
 
 use bytes::Bytes;
+use cmdline::Flag;
 use gotext::strconv;
-use pflag::Flag;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{Compare, RequestOp, TxnRequest};

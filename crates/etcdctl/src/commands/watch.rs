@@ -6,8 +6,8 @@ use std::process::Stdio;
 
 use bytes::Bytes;
 use client::{Client, Watch, Watcher};
+use cmdline::Flags;
 use gotext::strconv;
-use pflag::Flags;
 use proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use proto::mvccpb::Event;
 use tokio::sync::mpsc;

@@ -1,7 +1,7 @@
 //! The destination of `make-mirror`: an endpoint, with flags of its own for TLS and user. No environment variable sets these flags.
 
 use client::{Endpoint, Scheme};
-use pflag::Flags;
+use cmdline::Flags;
 
 use super::{Globals, check_readable};
 use crate::Failure;

@@ -1,6 +1,6 @@
 //! `member replace` and `member shrink`, which etcd's etcdctl does not have.
 
-use pflag::{Flag, Kind, flag};
+use cmdline::{Flag, Kind, flag};
 
 use super::{Command, PEER_URLS, leaf, switch};
 use crate::commands;

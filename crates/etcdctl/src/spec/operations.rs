@@ -1,6 +1,6 @@
 //! `doctor`, `top` and `config`, which etcd's etcdctl does not have. Their abbreviations leave those of etcd's commands as they are.
 
-use pflag::{Flag, Kind, flag};
+use cmdline::{Flag, Kind, flag};
 
 use super::{CLUSTER, Command, group, leaf, switch};
 use crate::commands;

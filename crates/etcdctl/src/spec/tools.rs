@@ -1,7 +1,7 @@
 //! `make-mirror`, `revert` and `check`.
 
+use cmdline::{Flag, Kind, flag};
 use etcdutl::STORE_FLAGS;
-use pflag::{Flag, Kind, flag};
 
 use super::{Command, group, leaf, switch};
 use crate::commands;

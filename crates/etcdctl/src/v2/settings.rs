@@ -118,7 +118,7 @@ fn text(globals: &Values, flags: &[&str]) -> String {
 }
 
 fn variable(flag: &str) -> String {
-    let value = env::var_os(pflag::variable("ETCDCTL_", flag)).unwrap_or_default();
+    let value = env::var_os(cmdline::variable("ETCDCTL_", flag)).unwrap_or_default();
     value.to_string_lossy().into_owned()
 }
 

@@ -3,9 +3,9 @@
 use std::io::Read;
 use std::sync::Arc;
 
-use archive::{Manifest, Plan, PlanError, Target};
 use backend::schema::members;
-use pflag::{Failure, Flags};
+use backup_format::{Manifest, Plan, PlanError, Target};
+use cmdline::{Failure, Flags};
 use vfs::{Dir, OpenMode};
 
 use super::{Archive, RESTORE_RETRY_TIMEOUT, is_archive, temporary, time};
@@ -55,7 +55,7 @@ impl Database {
         self.manifest.as_ref().map(|manifest| manifest.cluster_id)
     }
 
-    /// Returns the backup's [`archive::HistoryIds`]. A snapshot file has none.
+    /// Returns the backup's [`backup_format::HistoryIds`]. A snapshot file has none.
     #[must_use]
     pub fn history_ids(&self) -> Vec<String> {
         self.manifest

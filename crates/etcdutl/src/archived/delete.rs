@@ -1,7 +1,7 @@
 //! `snapshot prune` and `snapshot delete`. Both read back the newest backup that stays before they delete an older one.
 
-use archive::{Chain, ChainId, Deletion, Part, Retention, Scope, Target};
-use pflag::{Failure, Flag, Flags, Kind, flag};
+use backup_format::{Chain, ChainId, Deletion, Part, Retention, Scope, Target};
+use cmdline::{Failure, Flag, Flags, Kind, flag};
 use serde_json::json;
 
 use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, join, store_failure};

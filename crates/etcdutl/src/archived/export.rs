@@ -10,7 +10,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use pflag::{Failure, Flag};
+use cmdline::{Failure, Flag};
 use serde_json::json;
 use sha256::Sha256;
 use vfs::real::RealDir;

@@ -2,8 +2,8 @@
 //!
 //! The catalogue needs only names and manifests. `--verify` also downloads and replays every chain, as a restore would.
 
-use archive::{Catalog, Chain, Damage, Encoding, Gap, PlanError, Point, Scope, Target};
-use pflag::{Exit, Failure, Flag, Kind, flag};
+use backup_format::{Catalog, Chain, Damage, Encoding, Gap, PlanError, Point, Scope, Target};
+use cmdline::{Exit, Failure, Flag, Kind, flag};
 use serde_json::{Value, json};
 
 use super::read::ReadError;

@@ -6,7 +6,7 @@
 //!                                      └─► `delete`                    └─► temporary file (`database`, `list --verify`)
 //! ```
 //!
-//! The crates `archive` and `archive_store` know the format and the stores. Only `delete` changes a store. Progress goes to
+//! The crates `backup-format` and `backup-store` know the format and the stores. Only `delete` changes a store. Progress goes to
 //! standard error, and results to standard output.
 
 mod database;
@@ -26,10 +26,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use archive::{Catalog, ChainId, Plan, PlanError, Scope, Target};
-use archive_store::{BlockingStore, Identities, Location, Options, Store};
+use backup_format::{Catalog, ChainId, Plan, PlanError, Scope, Target};
+use backup_store::{BlockingStore, Identities, Location, Options, Store};
+use cmdline::{Failure, Flag, Flags, Kind, flag};
 use gotext::shell_quote;
-use pflag::{Failure, Flag, Flags, Kind, flag};
 
 use crate::files::failure;
 use crate::log::{self, text};
@@ -99,7 +99,7 @@ const fn join<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N] {
 
 /// Whether an argument names a place with backups, instead of a snapshot file.
 fn is_archive(source: &[u8]) -> bool {
-    archive_store::is_url(&String::from_utf8_lossy(source))
+    backup_store::is_url(&String::from_utf8_lossy(source))
         || Path::new(OsStr::from_bytes(source)).is_dir()
 }
 
@@ -211,13 +211,13 @@ PlanError::Broken { last: Some(last), chain: Some(chain), .. } => {
 pub(crate) fn check_store(invocation: &Invocation<'_>) -> Outcome {
     let path = invocation.only_argument("check store requires exactly one argument")?;
     let folder = Path::new(OsStr::from_bytes(path));
-    archive_store::check_folder(folder)
+    backup_store::check_folder(folder)
         .map_err(|error| folder_failure("write to", folder, error))?;
     print(&format!("This user can write backups to {}.\n", folder.display()))
 }
 
 fn folder_failure(step: &str, folder: &Path, error: std::io::Error) -> Failure {
-    failure(step, folder.display(), &archive_store::explain_denial(folder, error))
+    failure(step, folder.display(), &backup_store::explain_denial(folder, error))
 }
 
 fn identities(flags: &Flags) -> Result<Identities, Failure> {
@@ -247,7 +247,7 @@ fn list_command(url: &str, flags: &Flags) -> String {
     format!("etcdutl snapshot list {}{}", shell_quote(url), arguments.collect::<String>())
 }
 
-fn store_failure(error: archive_store::Error) -> Failure {
+fn store_failure(error: backup_store::Error) -> Failure {
     match error.is_outage() {
         true => Failure::error(format!(
             "{error}\nThe store is unavailable: try again, or wait longer with --retry-timeout."

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use archive::{ChainId, EntryDecoder, Manifest, Plan, PlanError, Point, Target};
-use archive_store::Error;
+use backup_format::{ChainId, EntryDecoder, Manifest, Plan, PlanError, Point, Target};
+use backup_store::Error;
 use bootstrap::{Replay, ReplayError};
-use pflag::Failure;
+use cmdline::Failure;
 use vfs::{Dir, OpenMode};
 
 use super::{Archive, CALLER, store_failure};

@@ -7,9 +7,9 @@
 
 use std::sync::Arc;
 
-use archive::{Catalog, MemberState, Plan, Point};
+use backup_format::{Catalog, MemberState, Plan, Point};
 use bootstrap::{FoundingOptions, RestoreOptions};
-use pflag::{Failure, Flag, Flags};
+use cmdline::{Failure, Flag, Flags};
 use serde_json::json;
 use vfs::Dir;
 

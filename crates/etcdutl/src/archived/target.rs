@@ -1,7 +1,7 @@
 //! The flags that choose a point in the archive, and the plan for it.
 
-use archive::{Encoding, Plan, PlanError, Target};
-use pflag::{Failure, Flag, Flags, Kind, flag};
+use backup_format::{Encoding, Plan, PlanError, Target};
+use cmdline::{Failure, Flag, Flags, Kind, flag};
 use serde_json::json;
 
 use super::list::point_json;

@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use pflag::Failure;
+use cmdline::Failure;
 use vfs::real::RealDir;
 use vfs::{Dir, Entry, File, OpenMode};
 

@@ -1,11 +1,11 @@
 //! Parses `--to-time` as `date`, logs and people write times. A time that could mean two moments is refused.
 
-use archive::Time;
+use backup_format::Time;
+use cmdline::{Failure, Flags};
 use jiff::civil::{self, DateTime};
 use jiff::fmt::strtime;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{Span, Timestamp};
-use pflag::{Failure, Flags};
 
 const FORMS: &str = "use a time with its zone, such as 2026-01-31T14:05:00Z or '2026-01-31 15:05 +0100', the output of `date`, \
                      @SECONDS or '10 minutes ago'";

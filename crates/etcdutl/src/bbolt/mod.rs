@@ -19,8 +19,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
+use cmdline::{Exit, Failure, Flag, Kind, flag, group, leaf};
 use gotext::strconv;
-use pflag::{Exit, Failure, Flag, Kind, flag, group, leaf};
 use vfs::Dir;
 use vfs::real::RealDir;
 

@@ -1,7 +1,7 @@
 //! Commands that read single pages. They do not open the database, so they work on damaged files too.
 
 use bolt::raw::{PageFile, PageType, RawPage, RawValue};
-use pflag::Failure;
+use cmdline::Failure;
 use vfs::OpenMode;
 
 use super::text::{Format, hex, key};

@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bolt::{Bucket, BucketUsage, Db, Options, ReadTx};
+use cmdline::Failure;
 use gotext::strconv;
-use pflag::Failure;
 
 use super::text::{self, Format};
 use super::{Output, check_different, first_argument, one_argument, place_of, source};

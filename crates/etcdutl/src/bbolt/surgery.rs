@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bolt::raw::{PageFile, RawMeta, read_meta, write_meta};
 use bolt::{Db, Options};
+use cmdline::Failure;
 use gotext::strconv;
-use pflag::Failure;
 use vfs::{Dir, File, OpenMode};
 
 use super::{Output, input, one_argument, place_of, source};

@@ -2,8 +2,8 @@
 //!
 //! Upstream: `cmd/bbolt/command/utils.go` of bbolt (1.5.1).
 
+use cmdline::Failure;
 use gotext::strconv;
-use pflag::Failure;
 use sha256::Sha256;
 
 /// A format of keys and values.

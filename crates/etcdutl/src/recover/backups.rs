@@ -3,9 +3,9 @@
 use std::error::Error;
 use std::path::Path;
 
-use archive::{Catalog, Chain, ChainId, HistoryIds, MemberState, Point, Scope, Target};
-use archive_store::{BlockingStore, Identities, Location, Options, Store};
 use backend::OwnFile;
+use backup_format::{Catalog, Chain, ChainId, HistoryIds, MemberState, Point, Scope, Target};
+use backup_store::{BlockingStore, Identities, Location, Options, Store};
 use vfs::real::RealDir;
 
 use super::CALLER;

@@ -14,9 +14,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use address::Url;
 use bootstrap::quorum_loss::{self, Change, Content, Loss, RecoverOptions, Recovery, Source};
+use cmdline::{Failure, Flag, Flags, Kind, flag};
 use gotext::strconv::quote;
 use machine::Member;
-use pflag::{Failure, Flag, Flags, Kind, flag};
 
 use crate::describe::{self, Show};
 use crate::files::failure;

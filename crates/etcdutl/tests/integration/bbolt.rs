@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use testenv::CommandExt as _;
 
 /// The database of a member of etcd 3.5.30 with keys, leases, users and an alarm, at revision 101.
-const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
+const DATABASE: &[u8] = include_bytes!("../../../storage/backend/tests/fixtures/rich-3.5.30.db");
 
 fn folder() -> TempDir {
     let folder = tempfile::tempdir().unwrap();

@@ -4,13 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The database of a member of etcd 3.5.30 with keys, leases, users and an alarm, at revision 101.
-pub(crate) const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
+pub(crate) const DATABASE: &[u8] =
+    include_bytes!("../../../storage/backend/tests/fixtures/rich-3.5.30.db");
 /// The database of a member that was killed before it committed a row.
 pub(crate) const KILLED_DATABASE: &[u8] =
-    include_bytes!("../../../backend/tests/fixtures/killed-3.5.30.db");
+    include_bytes!("../../../storage/backend/tests/fixtures/killed-3.5.30.db");
 /// The database of a member of another cluster.
 pub(crate) const OTHER_DATABASE: &[u8] =
-    include_bytes!("../../../backend/tests/fixtures/cluster-3.5.30-c3.db");
+    include_bytes!("../../../storage/backend/tests/fixtures/cluster-3.5.30-c3.db");
 
 /// The only segment of the logs.
 pub(crate) const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
@@ -22,13 +23,13 @@ pub(crate) fn write_member(data: &Path) {
 
 /// Writes a data directory. Its log has little reserved space behind the records.
 pub(crate) fn write(name: &str, data: &Path) {
-    let crates = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..");
+    let storage = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../storage");
     for dir in ["member/snap", "member/wal"] {
         fs::create_dir_all(data.join(dir)).unwrap();
     }
-    let database = crates.join(format!("backend/tests/fixtures/{name}.db"));
+    let database = storage.join(format!("backend/tests/fixtures/{name}.db"));
     fs::write(data.join("member/snap/db"), fs::read(database).unwrap()).unwrap();
-    for entry in fs::read_dir(crates.join("wal/tests/fixtures").join(name)).unwrap() {
+    for entry in fs::read_dir(storage.join("wal/tests/fixtures").join(name)).unwrap() {
         let path = entry.unwrap().path();
         let file = path.file_name().unwrap().to_str().unwrap();
         let bytes = fs::read(&path).unwrap();

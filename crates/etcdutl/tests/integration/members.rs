@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use testenv::CommandExt as _;
 
 /// The database of a member of etcd 3.5.30 with keys, leases, users and an alarm, at revision 101.
-const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
+const DATABASE: &[u8] = include_bytes!("../../../storage/backend/tests/fixtures/rich-3.5.30.db");
 
 /// Runs the program in a folder. Returns its exit code, the output, and the lines of standard error without times and places.
 fn etcdutl(folder: &Path, line: &str) -> (i32, String, Vec<String>) {

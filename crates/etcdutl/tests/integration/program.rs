@@ -19,7 +19,7 @@ use vfs::Dir;
 use vfs::real::RealDir;
 
 /// The database of a member of etcd 3.5.30 with keys, leases, users and an alarm, at revision 101.
-const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
+const DATABASE: &[u8] = include_bytes!("../../../storage/backend/tests/fixtures/rich-3.5.30.db");
 
 /// Makes a folder with `backup`, as `etcdctl snapshot save` writes it, and `copy`, the database alone.
 fn folder() -> TempDir {

@@ -1,6 +1,6 @@
 //! The jobs and the health of a member, as its peers see them (`GET /retcd/status` on the peer port).
 
-use archive::{ChainId, HistoryIds, Lineage, Policy, StoreId};
+use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId};
 use serde::{Deserialize, Serialize};
 
 /// The path of the status on the peer port.

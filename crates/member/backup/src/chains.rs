@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{ChainId, FormatError, Name, Point, SegmentBuilder, TIME_ERROR_MAX, Time};
+use backup_format::{ChainId, FormatError, Name, Point, SegmentBuilder, TIME_ERROR_MAX, Time};
 use bytes::Bytes;
 
 use super::coverage::Coverage;

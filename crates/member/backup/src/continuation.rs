@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use archive::{Base, Catalog, Chain, ChainId, Gap, RequestMark};
+use backup_format::{Base, Catalog, Chain, ChainId, Gap, RequestMark};
 use machine::{DecodedRequest, PasswordHasher};
 use wal::EntryReader;
 
@@ -135,7 +135,7 @@ impl Backlog {
         for entry in self.wal.read((*range.start(), *range.end()), term, bytes_max)? {
             let mut entry = raft::codec::entry_from_proto(entry)?;
             secrets::remove(&mut entry, hasher);
-            archive::encode_entry(&entry, &mut records)?;
+            backup_format::encode_entry(&entry, &mut records)?;
             range.next();
         }
         if !range.is_empty() {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use archive::{TIME_ERROR_MAX, Time};
+use backup_format::{TIME_ERROR_MAX, Time};
 
 use super::Clock;
 

@@ -104,7 +104,7 @@ impl Tap {
     }
 
     /// Notes the entries that are about to be applied. Their data is shared, not copied.
-    pub fn batch_begins(&mut self, entries: &[replica::Committed]) {
+    pub fn batch_begins(&mut self, entries: &[raft_driver::Committed]) {
         if self.feed.is_open() {
             let entries = entries.iter().map(|committed| committed.entry.clone());
             self.batch.extend(entries.map(|entry| AppliedEntry { entry, revision: 0 }));

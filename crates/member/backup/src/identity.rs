@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use archive::{
+use backup_format::{
     Catalog, Chain, ChainId, HistoryIds, KnownStore, Manifest, MemberState, Origin, StoreId, Time,
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use archive::{
+use backup_format::{
     Base, Catalog, ChainId, HistoryIds, Lineage, Manifest, Name, Point, Policy, Retention, StoreId,
     Time,
 };
@@ -66,7 +66,7 @@ impl Peer {
 /// The result of [`Action::Survey`].
 #[derive(Debug)]
 pub struct Survey {
-    /// The content of the store, with [`archive::Scope::Survey`].
+    /// The content of the store, with [`backup_format::Scope::Survey`].
     pub catalog: Catalog,
     /// The member's state after the listing and a read index.
     pub current: Point,

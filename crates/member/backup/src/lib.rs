@@ -44,7 +44,7 @@ mod survey;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{
+use backup_format::{
     ChainId, HistoryIds, Manifest, MemberState, Retention, RetentionRules, StoreId, Time, Writer,
 };
 

@@ -1,6 +1,6 @@
 //! Keeps a member that has lost a setting from weakening the store: it deletes no more than before, and writes no plain text.
 
-use archive::{Policy, Retention, RetentionRules, StoreId};
+use backup_format::{Policy, Retention, RetentionRules, StoreId};
 
 use super::{Peer, Settings, Survey};
 

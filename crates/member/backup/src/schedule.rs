@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use archive::{Base, Chain, ChainId, Time};
+use backup_format::{Base, Chain, ChainId, Time};
 
 use super::{Settings, Survey, continuation};
 

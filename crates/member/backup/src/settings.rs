@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use archive::{HistoryIds, MemberState, RetentionRules};
+use backup_format::{HistoryIds, MemberState, RetentionRules};
 
 /// The settings of a member.
 #[derive(Debug, Clone)]
@@ -29,9 +29,9 @@ pub struct Settings {
     pub interval: Duration,
     /// Number of full backups to keep.
     pub retention: usize,
-    /// See [`archive::Retention::daily`].
+    /// See [`backup_format::Retention::daily`].
     pub keep_daily: usize,
-    /// See [`archive::Retention::weekly`].
+    /// See [`backup_format::Retention::weekly`].
     pub keep_weekly: usize,
     /// Which of the last four the operator has set.
     pub explicit: RetentionRules<bool>,

@@ -6,8 +6,8 @@
 use std::io;
 use std::sync::Arc;
 
-use archive::{Base, ChainId, HistoryIds, Manifest, Origin, Point, Time, Writer};
 use backend::schema::meta;
+use backup_format::{Base, ChainId, HistoryIds, Manifest, Origin, Point, Time, Writer};
 use sha256::Sha256;
 use vfs::{Dir, File, OpenMode};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use archive::{Catalog, Chain, ChainId, Time};
+use backup_format::{Catalog, Chain, ChainId, Time};
 
 /// How long a jump of the clock stays a problem. It outlasts the delay of an alert.
 const JUMP_REPORTED_FOR: Duration = Duration::from_secs(3600);

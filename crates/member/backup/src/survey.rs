@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use archive::{Base, Catalog, Chain, Gap, LOG_UPLOAD_GRACE};
+use backup_format::{Base, Catalog, Chain, Gap, LOG_UPLOAD_GRACE};
 
 use super::schedule::{self, Decision, Situation};
 use super::{

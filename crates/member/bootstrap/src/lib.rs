@@ -70,7 +70,7 @@ use prost::Message as _;
 use proto::etcdserverpb::Metadata;
 use proto::{raftpb, walpb};
 use raft::{LogIndex, NodeId, Peer, SharedTrace};
-use replica::{Replica, Setup};
+use raft_driver::{Replica, Setup};
 use vfs::Dir;
 use wal::Wal;
 
@@ -143,7 +143,7 @@ pub struct Options {
     /// `--force-new-cluster`: a member that has run before removes all others and continues as a one-member cluster.
     pub force_new_cluster: bool,
     /// Size of the log's end that stays in memory for followers that lag behind, even if it is applied.
-    /// [`replica::RESTART_BYTES`], or less in tests.
+    /// [`raft_driver::RESTART_BYTES`], or less in tests.
     pub catchup_bytes: u64,
     /// Ticks without a leader after which the member campaigns.
     pub election_ticks: u32,

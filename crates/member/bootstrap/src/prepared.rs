@@ -5,7 +5,7 @@ use bytes::Bytes;
 use machine::{Machine, Version};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
-use replica::Replica;
+use raft_driver::Replica;
 use wal::Wal;
 
 use crate::{Dirs, Error, Member, Origin};

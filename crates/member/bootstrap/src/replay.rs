@@ -25,8 +25,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Manifest, Plan, Point, Segment, TIME_ERROR_MAX, Target};
 use backend::schema::lease;
+use backup_format::{Manifest, Plan, Point, Segment, TIME_ERROR_MAX, Target};
 use machine::{Committed, Effect, Machine, Payload, Quota, Version};
 use proto::etcdserverpb::AlarmType;
 use proto::raftpb;

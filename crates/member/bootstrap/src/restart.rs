@@ -7,7 +7,7 @@ use machine::Version;
 use proto::etcdserverpb::Metadata;
 use proto::{raftpb, walpb};
 use raft::{EntryId, LogIndex, Peer, Term};
-use replica::Setup;
+use raft_driver::Setup;
 use wal::{AppliedEntries, Batch, Recovered, Wal};
 
 use crate::prepared::{Changes, Repairs};

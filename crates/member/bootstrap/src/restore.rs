@@ -18,9 +18,9 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use archive::MemberState;
 use backend::Consistent;
 use backend::schema::{Revision, RowKey, members, meta};
+use backup_format::MemberState;
 use bytes::Bytes;
 use machine::Version;
 use machine::bootstrap::Founding;

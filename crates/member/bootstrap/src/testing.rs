@@ -9,7 +9,7 @@ use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, Metadata, PutRequest, internal_raft_request};
 use proto::{raftpb, walpb};
 use raft::Role;
-use replica::{Effect, Input};
+use raft_driver::{Effect, Input};
 use vfs::Dir;
 use vfs::sim::SimDisk;
 use wal::{Batch, Wal};

@@ -4,7 +4,7 @@ use std::time::Duration;
 use machine::{Committed, ConfChangeContext};
 use proto::raftpb::{ConfChange, ConfChangeType, EntryType};
 use raft::{Body, Message, Rejection};
-use replica::{Effect, Input};
+use raft_driver::{Effect, Input};
 use vfs::OpenMode;
 use vfs::sim::SimDisk;
 use wal::Batch;

@@ -1,6 +1,6 @@
 //! The settings in force on a member.
 
-pub use pflag::Setting;
+pub use cmdline::Setting;
 use serde::{Deserialize, Serialize};
 
 /// All settings of a member.

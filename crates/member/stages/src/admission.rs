@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 
 use raft::{Body, Message};
-use replica::Input;
+use raft_driver::Input;
 
 /// From this size on a request is large. Counting smaller ones before they are proposed would cost every put something.
 pub const LARGE_BYTES: usize = 16 * 1024;

@@ -31,7 +31,7 @@ use machine::{Effect, Machine};
 use prost::Message as _;
 use proto::etcdserverpb::AlarmType;
 use raft::{LogIndex, Term};
-use replica::Input;
+use raft_driver::Input;
 use vfs::Dir;
 
 use crate::commit::{AfterCommit, Job, Refused};
@@ -91,7 +91,7 @@ pub enum Request<W> {
 #[derive(Debug)]
 pub enum Order<W> {
     /// Apply these entries.
-    Apply(replica::Apply),
+    Apply(raft_driver::Apply),
     /// Put this state in the place of the present one.
     Install(raft::Snapshot),
     /// This member became the leader of this term, or stopped being the leader.
@@ -387,7 +387,7 @@ impl<W> ApplyStage<W> {
     /// Applies a batch of entries. `done` is `None` for a replay, which raft is not told of.
     fn apply(
         &mut self,
-        entries: Vec<replica::Committed>,
+        entries: Vec<raft_driver::Committed>,
         done: Option<raft::Applied>,
         env: &mut impl Environment,
         output: &mut Output<W>,
@@ -522,8 +522,8 @@ impl<W> ApplyStage<W> {
 }
 
 /// The entry as the state machine takes it.
-fn to_machine(committed: replica::Committed) -> Result<machine::Committed, machine::Fatal> {
-    let replica::Committed { entry, request } = committed;
+fn to_machine(committed: raft_driver::Committed) -> Result<machine::Committed, machine::Fatal> {
+    let raft_driver::Committed { entry, request } = committed;
     let (index, term) = (entry.index.0, entry.term.0);
     match request {
         Some(request) => {

@@ -13,7 +13,7 @@
 //! The remaining quarter allows for clocks that differ in speed by 10 % in each direction.
 //!
 //! Together with two more rules, no lease expires within its TTL after an acknowledged keep-alive:
-//! - a revocation for expiry is proposed only in the term in which it was decided ([`replica::Input::ProposeAsLeader`]);
+//! - a revocation for expiry is proposed only in the term in which it was decided ([`raft_driver::Input::ProposeAsLeader`]);
 //! - a leader renews leases only after it has applied an entry of its own term. Each revocation of an earlier term is applied by then,
 //!   or will never be committed.
 //!

@@ -68,7 +68,7 @@ pub enum Effect<W> {
     Node(node::Input<W>),
     /// The end of a job for which a caller waits. Only a defragmentation can fail and leave the member going on.
     Answer(W, Result<(), String>),
-    /// Send the database to a member, with this message. Report the end with [`replica::Input::SnapshotSent`].
+    /// Send the database to a member, with this message. Report the end with [`raft_driver::Input::SnapshotSent`].
     SendSnapshot(Message, backend::Snapshot),
 }
 
@@ -196,7 +196,7 @@ impl Committer {
         let compact = LogIndex(index.saturating_sub(self.catchup_entries).max(1));
         env.snapshot_saved(LogIndex(index), compact);
         let record = walpb::Snapshot { index, term, conf_state: Some(conf_state.clone()) };
-        let taken = replica::Input::SnapshotTaken {
+        let taken = raft_driver::Input::SnapshotTaken {
             index: LogIndex(index),
             conf_state: raft::codec::conf_state_from_proto(conf_state),
             data: data.unwrap_or_default(),
@@ -218,7 +218,7 @@ impl Committer {
         for message in receivers {
             // First: raft keeps the entries after this state for the receiver.
             let made =
-                replica::Input::SnapshotMade { to: message.to, index: snapshot.metadata.index };
+                raft_driver::Input::SnapshotMade { to: message.to, index: snapshot.metadata.index };
             effects.push(Effect::Node(node::Input::Replica(made)));
             let body = raft::Body::Snapshot(Box::new(snapshot.clone()));
             let message = Message { body, ..message };

@@ -61,7 +61,7 @@ pub trait Environment {
     // The state machine.
 
     /// These committed entries are about to be applied.
-    fn batch_begins(&mut self, _entries: &[replica::Committed]) {}
+    fn batch_begins(&mut self, _entries: &[raft_driver::Committed]) {}
 
     /// An entry is about to be applied.
     fn entry_begins(&mut self, _entry: &machine::Committed, _machine: &Machine) {}

@@ -36,7 +36,7 @@ const SNAPSHOT_RECORD_BYTES: u64 = 256;
     reason = "nearly all values are the large variant; a box would cost each an allocation"
 )]
 pub enum LogWork {
-    /// Make this durable, and give it back to raft with [`replica::Input::Persisted`].
+    /// Make this durable, and give it back to raft with [`raft_driver::Input::Persisted`].
     Write(Append),
     /// Only the commit index has changed, and all earlier writes were given back. Nothing waits for this, so it goes with the next write.
     Commit(HardState),

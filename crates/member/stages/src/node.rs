@@ -38,7 +38,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::walpb;
 use raft::{Append, LogIndex, Message, Role, StepError};
-use replica::{Replica, Status};
+use raft_driver::{Replica, Status};
 
 use crate::admission::{Admission, LARGE_BYTES, proposal_bytes};
 use crate::apply::{self, ApplyStage, Order, Output};
@@ -58,7 +58,7 @@ const LEADER_WAIT_TIMEOUTS: u32 = 5;
 )]
 pub enum Input<W> {
     /// For raft.
-    Replica(replica::Input),
+    Replica(raft_driver::Input),
     /// For the apply stage.
     Apply(apply::Request<W>),
     /// The file of a raft snapshot is complete: the log may record it.
@@ -148,7 +148,7 @@ pub struct NodeLoop<W> {
     leaderless_ticks: u32,
     handover: Handover,
     admission: Admission,
-    limits: replica::Limits,
+    limits: raft_driver::Limits,
     /// Whether large proposals have to wait.
     is_backlogged: bool,
     /// Whether the clock must still be checked in this turn.
@@ -157,7 +157,7 @@ pub struct NodeLoop<W> {
     is_work_due: bool,
     has_ended: bool,
     /// Effects of the replica that are not carried out yet.
-    wanted: Vec<replica::Effect>,
+    wanted: Vec<raft_driver::Effect>,
     /// Effects for the caller.
     effects: Vec<Effect<W>>,
     /// The last raft snapshot that the log writer was told to record.
@@ -192,7 +192,7 @@ impl<W> NodeLoop<W> {
             leaderless_ticks: 0,
             handover: Handover::new(election_ticks),
             admission: Admission::default(),
-            limits: replica::Limits::DEFAULT,
+            limits: raft_driver::Limits::DEFAULT,
             is_backlogged: false,
             is_clock_due: true,
             is_work_due: true,
@@ -207,7 +207,7 @@ impl<W> NodeLoop<W> {
     }
 
     /// Replaces the default byte limits of the raft log. Call it before the first turn.
-    pub fn set_limits(&mut self, limits: replica::Limits) {
+    pub fn set_limits(&mut self, limits: raft_driver::Limits) {
         self.limits = limits;
         self.replica.set_limits(limits);
     }
@@ -226,7 +226,7 @@ impl<W> NodeLoop<W> {
 
     /// Takes an input. What follows comes out of [`NodeLoop::step`].
     pub fn take(&mut self, input: Input<W>) {
-        if let Input::Replica(replica::Input::Received(Message {
+        if let Input::Replica(raft_driver::Input::Received(Message {
             body: raft::Body::Snapshot(snapshot),
             ..
         })) = &input
@@ -234,7 +234,7 @@ impl<W> NodeLoop<W> {
             self.order(Order::Request(apply::Request::Offered(snapshot.clone())));
         }
         match input {
-            Input::Replica(input @ replica::Input::Persisted(_)) => {
+            Input::Replica(input @ raft_driver::Input::Persisted(_)) => {
                 self.writes_under_way -= 1;
                 self.replica.handle(input, &mut self.wanted);
             }
@@ -245,7 +245,7 @@ impl<W> NodeLoop<W> {
             Input::Stalled(stalled) => {
                 self.handover.set_stalled(stalled);
                 self.replica
-                    .handle(replica::Input::DiskStalled(stalled.is_some()), &mut self.wanted);
+                    .handle(raft_driver::Input::DiskStalled(stalled.is_some()), &mut self.wanted);
             }
             Input::Apply(request) => self.order(Order::Request(request)),
             Input::SnapshotSaved(record) => {
@@ -331,7 +331,7 @@ impl<W> NodeLoop<W> {
 
     fn confirm_writes(&mut self) {
         for append in self.persisted.drain(..) {
-            self.replica.handle(replica::Input::Persisted(append), &mut self.wanted);
+            self.replica.handle(raft_driver::Input::Persisted(append), &mut self.wanted);
         }
     }
 
@@ -347,7 +347,7 @@ impl<W> NodeLoop<W> {
         // First, so that the heartbeats of this tick carry the request.
         self.renew_authority(now);
         for _ in 0..ticks.count {
-            self.replica.handle(replica::Input::Tick, &mut self.wanted);
+            self.replica.handle(raft_driver::Input::Tick, &mut self.wanted);
         }
         self.hold_segments();
         self.leaderless_ticks = if self.replica.takes_proposals() {
@@ -359,7 +359,7 @@ impl<W> NodeLoop<W> {
             && self.replica.status().role == Role::Leader
             && self.replica.takes_proposals()
         {
-            self.replica.handle(replica::Input::TransferLeader(to), &mut self.wanted);
+            self.replica.handle(raft_driver::Input::TransferLeader(to), &mut self.wanted);
         }
         if let Some(stalled) = self.handover.tick(ticks.count) {
             self.yield_leadership(stalled, env);
@@ -378,7 +378,7 @@ impl<W> NodeLoop<W> {
     fn renew_authority(&mut self, now: Duration) {
         if let Some(term) = self.replica.leader_term().filter(|_| !self.status.reads_locally) {
             let context = Authority::of_heartbeat(term, now, self.election).to_context();
-            self.replica.handle(replica::Input::ReadIndex { context }, &mut self.wanted);
+            self.replica.handle(raft_driver::Input::ReadIndex { context }, &mut self.wanted);
         }
     }
 
@@ -409,14 +409,14 @@ impl<W> NodeLoop<W> {
         }
         if let Some(to) = self.handover.attempt(&self.replica.successors()) {
             env.leadership_yielded(stalled, to);
-            self.replica.handle(replica::Input::TransferLeader(to), &mut self.wanted);
+            self.replica.handle(raft_driver::Input::TransferLeader(to), &mut self.wanted);
         }
     }
 
     /// Returns whether a proposal has to wait in [`Admission`].
-    fn must_wait(&self, proposal: &replica::Input, bytes: usize) -> bool {
+    fn must_wait(&self, proposal: &raft_driver::Input, bytes: usize) -> bool {
         // This member's own clients are told when raft drops their proposals, and repeat them.
-        let is_forwarded = matches!(proposal, replica::Input::Received(_));
+        let is_forwarded = matches!(proposal, raft_driver::Input::Received(_));
         self.replica.is_full()
             || self.admission.has_earlier(bytes)
             || (self.is_backlogged && bytes >= LARGE_BYTES)
@@ -430,7 +430,7 @@ impl<W> NodeLoop<W> {
     }
 
     /// Lets a proposal wait, or drops it if too many wait already.
-    fn hold_back(&mut self, proposal: replica::Input, bytes: usize) {
+    fn hold_back(&mut self, proposal: raft_driver::Input, bytes: usize) {
         let has_room = self.admission.bytes() < self.limits.proposed_bytes || {
             let state = self.replica.conf_state();
             let members = (state.voters.len() + state.learners.len()) as u64;
@@ -438,9 +438,9 @@ impl<W> NodeLoop<W> {
         };
         if has_room {
             self.admission.push(proposal, bytes);
-        } else if let replica::Input::Propose(proposal) = proposal {
+        } else if let raft_driver::Input::Propose(proposal) = proposal {
             self.effects.push(Effect::Dropped { request_id: proposal.request_id });
-        } else if let replica::Input::Received(message) = proposal {
+        } else if let raft_driver::Input::Received(message) = proposal {
             // Its client gets a timeout, as after a message that the network lost.
             tracing::warn!(
                 from = format!("{:x}", message.from.0),
@@ -464,25 +464,25 @@ impl<W> NodeLoop<W> {
 
     fn carry_out(
         &mut self,
-        effect: replica::Effect,
+        effect: raft_driver::Effect,
         env: &mut impl Environment,
     ) -> Result<(), Failure> {
         match effect {
-            replica::Effect::Persist(append) => self.persist(append),
-            replica::Effect::Apply(batch) => self.order(Order::Apply(batch)),
-            replica::Effect::ConfState(Ok(state)) => {
+            raft_driver::Effect::Persist(append) => self.persist(append),
+            raft_driver::Effect::Apply(batch) => self.order(Order::Apply(batch)),
+            raft_driver::Effect::ConfState(Ok(state)) => {
                 env.configured(&state);
                 if state.voters.len() + state.learners.len() > 1 {
                     self.start_threads();
                 }
             }
             // The state machine validates changes before; raft knows of none that it then refuses.
-            replica::Effect::ConfState(Err(error)) => {
+            raft_driver::Effect::ConfState(Err(error)) => {
                 env.conf_change_refused(&error);
                 // The member that it was about may send messages, whose streams need this thread.
                 self.start_threads();
             }
-            replica::Effect::ReadReady { index, context } => {
+            raft_driver::Effect::ReadReady { index, context } => {
                 match Authority::from_context(&context) {
                     None => self.effects.push(Effect::ReadReady { index, context }),
                     Some(_) if self.status.reads_locally => {}
@@ -492,21 +492,21 @@ impl<W> NodeLoop<W> {
                     }
                 }
             }
-            replica::Effect::Dropped { request_id } => {
+            raft_driver::Effect::Dropped { request_id } => {
                 self.effects.push(Effect::Dropped { request_id });
             }
-            replica::Effect::Status(status) => self.change_status(status, || env.now()),
-            replica::Effect::Fetch(fetch) => self.effects.push(Effect::Fetch(fetch)),
-            replica::Effect::Send(messages) => self.effects.push(Effect::Send(messages)),
-            replica::Effect::SendSnapshot(message) => {
+            raft_driver::Effect::Status(status) => self.change_status(status, || env.now()),
+            raft_driver::Effect::Fetch(fetch) => self.effects.push(Effect::Fetch(fetch)),
+            raft_driver::Effect::Send(messages) => self.effects.push(Effect::Send(messages)),
+            raft_driver::Effect::SendSnapshot(message) => {
                 self.order(Order::Request(apply::Request::SendSnapshot(message)));
             }
-            replica::Effect::Install(snapshot) => {
+            raft_driver::Effect::Install(snapshot) => {
                 // Only another member sends snapshots, whether this one has heard of it or not.
                 self.start_threads();
                 self.order(Order::Install(snapshot));
             }
-            replica::Effect::Rejected(error) => match error {
+            raft_driver::Effect::Rejected(error) => match error {
                 StepError::CommitOutOfRange { .. } => return Err(Failure::LostEntries(error)),
                 // About one message: the next may be fine.
                 StepError::Dropped(_)

@@ -7,13 +7,13 @@
 //! Reads that arrive during a round share the next one. That begins when the earlier rounds have ended, or [`PIPELINE_INTERVAL`] after
 //! the last one began. So a nearby leader gets one request at a time, and over a long link a read takes one round trip, not two.
 //!
-//! A member that is its cluster's only one needs no round: see [`replica::Status::reads_locally`].
+//! A member that is its cluster's only one needs no round: see [`raft_driver::Status::reads_locally`].
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use replica::Input;
+use raft_driver::Input;
 
 /// etcd asks again after this time, since a request or its answer may be lost.
 pub const RETRY: Duration = Duration::from_millis(500);

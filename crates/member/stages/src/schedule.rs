@@ -127,10 +127,10 @@ pub struct Unreported {
 
 impl Unreported {
     /// Returns whether these inputs from the apply stage must wake the node loop.
-    pub fn must_wake(&mut self, inputs: &[replica::Input]) -> bool {
+    pub fn must_wake(&mut self, inputs: &[raft_driver::Input]) -> bool {
         let must_wake = match inputs {
             [] => return false,
-            [replica::Input::Applied(done)] => {
+            [raft_driver::Input::Applied(done)] => {
                 self.bytes += done.encoded_bytes;
                 self.bytes > UNREPORTED_BYTES_MAX
             }

@@ -25,9 +25,9 @@ impl WalReader {
     }
 
     /// Reads, and returns the input for raft.
-    pub fn run(&mut self, fetch: Fetch, env: &mut impl Environment) -> replica::Input {
+    pub fn run(&mut self, fetch: Fetch, env: &mut impl Environment) -> raft_driver::Input {
         let entries = self.read(fetch).inspect_err(|error| env.fetch_failed(&fetch, &**error));
-        replica::Input::Fetched(fetch, entries.unwrap_or_default())
+        raft_driver::Input::Fetched(fetch, entries.unwrap_or_default())
     }
 
     fn read(&mut self, fetch: Fetch) -> Result<Vec<Entry>, Box<dyn std::error::Error>> {

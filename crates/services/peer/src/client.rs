@@ -16,8 +16,8 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use httpclient::{BodyError, SendError, read_body};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use inbound::descriptors::{Permit, Reserve};
 use locks::Mutex;
-use serving::descriptors::{Permit, Reserve};
 use tokio::time::timeout;
 
 use super::dial::{Connection, DialError, Dialler, address_of, is_refusal};

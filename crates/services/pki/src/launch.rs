@@ -1,4 +1,4 @@
-//! Finds the arguments and variables that a file gives to a member or to etcdctl. The crate `flags` decides what they mean.
+//! Finds the arguments and variables that a file gives to a member or to etcdctl. The crate `config-reader` decides what they mean.
 //!
 //! | File | Read as by |
 //! | --- | --- |
@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use config::flag::Kind;
-use flags::yaml::{self, Node};
+use config_reader::yaml::{self, Node};
 
 use crate::party::flag_name;
 use crate::{Error, Outcome, io_error};
@@ -141,7 +141,7 @@ impl Launch {
         let words =
             lines.flat_map(|line| line.split(|next| !is_name_character(next) && next != '-'));
         let is_access_control = |flag: &String| {
-            flags::find(flag).is_some()
+            config_reader::find(flag).is_some()
                 && ["crl", "-ca-", "cert-", "tls-", "cipher-"]
                     .iter()
                     .any(|part| flag.contains(part))
@@ -156,8 +156,10 @@ impl Launch {
 
     /// There are many ways to lose a setting on its way to the member, so this compares only the text with the result.
     fn report_lost_settings(&mut self) {
-        let variables =
-            self.variables.keys().filter(|name| **name == flags::variable(&flag_name(name)));
+        let variables = self
+            .variables
+            .keys()
+            .filter(|name| **name == config_reader::variable(&flag_name(name)));
         let given = self.arguments.iter().chain(variables).map(|word| flag_name(word)).collect();
         for flag in self.mentioned.difference(&given) {
             let reason = format!(
@@ -190,14 +192,14 @@ impl Launch {
             let flag = name.strip_prefix("--").or(name.strip_prefix('-')).unwrap_or_default();
             let follows_switch = std::mem::replace(
                 &mut is_switch,
-                flags::find(flag).is_some_and(|known| known.kind == Kind::Bool),
+                config_reader::find(flag).is_some_and(|known| known.kind == Kind::Bool),
             );
             let mut value = |is_switch: bool| {
                 inline
                     .clone()
                     .or_else(|| if is_switch { Some("true".to_owned()) } else { words.next() })
             };
-            if let Some(known) = flags::find(flag) {
+            if let Some(known) = config_reader::find(flag) {
                 self.arguments.push(
                     value(known.kind == Kind::Bool)
                         .map_or_else(|| word.clone(), |value| format!("--{flag}={value}")),
@@ -230,7 +232,7 @@ impl Launch {
         let takes_value = |word: &String| {
             word.ends_with('>')
                 || word.starts_with('-')
-                    && flags::find(word.trim_start_matches('-'))
+                    && config_reader::find(word.trim_start_matches('-'))
                         .is_some_and(|flag| flag.kind != Kind::Bool)
         };
         let is_program =
@@ -284,7 +286,7 @@ impl Launch {
             let Some(first) = words.first() else { continue };
             let is_flag = first
                 .strip_prefix("--")
-                .is_some_and(|rest| rest.split('=').next().and_then(flags::find).is_some())
+                .is_some_and(|rest| rest.split('=').next().and_then(config_reader::find).is_some())
                 && first != "--version";
             has_only_flags &= first.starts_with('-');
             if is_flag && !has_only_flags && !is_in_array {
@@ -326,7 +328,7 @@ impl Launch {
         }
         // A script may keep the value of a flag in a variable that the member does not get.
         let of_flags = self.arguments.iter().filter_map(|word| {
-            Some(flags::variable(word.trim_start_matches('-').split_once('=')?.0))
+            Some(config_reader::variable(word.trim_start_matches('-').split_once('=')?.0))
         });
         for name in of_flags.filter(|name| !exported.contains(name)) {
             self.variables.remove(&name);
@@ -336,7 +338,7 @@ impl Launch {
                 !exports_all
                     && !exported.contains(name)
                     && name.starts_with("ETCD_")
-                    && flags::find(&flag_name(name)).is_some()
+                    && config_reader::find(&flag_name(name)).is_some()
             };
             let lost = self.variables.keys().filter(is_lost);
             self.notes.extend(lost.map(|name| {
@@ -434,8 +436,8 @@ impl Launch {
 fn join_proxy_values(words: &[String]) -> Vec<String> {
     let (mut words, mut joined) = (words.iter(), Vec::new());
     while let Some(word) = words.next() {
-        let flag = flags::proxy::FLAGS.iter().find(|flag| flag.is_named_by(word));
-        let value = flag.filter(|flag| flag.kind != pflag::Kind::Bool).and_then(|_| words.next());
+        let flag = config_reader::proxy::FLAGS.iter().find(|flag| flag.is_named_by(word));
+        let value = flag.filter(|flag| flag.kind != cmdline::Kind::Bool).and_then(|_| words.next());
         joined.push(value.map_or_else(|| word.clone(), |value| format!("{word}={value}")));
     }
     joined
@@ -452,7 +454,7 @@ fn command(container: &Node) -> impl Iterator<Item = &str> {
 
 /// Returns the variable for a flag of etcdctl.
 pub(crate) fn client_variable(flag: &str) -> String {
-    flags::variable(flag).replacen("ETCD_", "ETCDCTL_", 1)
+    config_reader::variable(flag).replacen("ETCD_", "ETCDCTL_", 1)
 }
 
 /// Unlike a member, systemd and shells accept comments in any 8-bit encoding.

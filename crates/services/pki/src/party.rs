@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use config::{Config, listeners};
-use flags::{Notice, proxy};
+use config_reader::{Notice, proxy};
 use tls::{Pair, Settings};
 
 use crate::launch::{Launch, UNKNOWN, Words, client_variable};
@@ -112,7 +112,7 @@ impl Party {
     ) -> Result<(), String> {
         // The reader opens some of these files. The paths in a configuration file follow below.
         let locate = |flag: &str, value: &str| match !value.is_empty()
-            && flags::find(flag).is_some_and(|flag| flag.is_path)
+            && config_reader::find(flag).is_some_and(|flag| flag.is_path)
         {
             true => directory.join(value).display().to_string(),
             false => value.to_owned(),
@@ -124,7 +124,7 @@ impl Party {
         });
         let variables =
             variables.iter().map(|(name, value)| (name.clone(), locate(&flag_name(name), value)));
-        let parsed = flags::read(&Vec::from_iter(arguments), &Vec::from_iter(variables))
+        let parsed = config_reader::read(&Vec::from_iter(arguments), &Vec::from_iter(variables))
             .map_err(|stop| stop.to_string())?;
         for notice in parsed.notices {
             if let Notice::EnvironmentUnknown { name } | Notice::KeyUnknown { key: name } = notice {
@@ -155,7 +155,7 @@ impl Party {
     fn read_proxy(&mut self, launch: &Launch) -> Result<(), String> {
         self.is_proxy = true;
         let (values, _) =
-            pflag::parse(proxy::FLAGS, &launch.arguments).map_err(|error| error.to_string())?;
+            cmdline::parse(proxy::FLAGS, &launch.arguments).map_err(|error| error.to_string())?;
         self.client = proxy::upstream_tls(&values)?;
         self.proxy_port = Some(proxy::listen_tls(&values)?)
             .filter(|port| port.has_pair() || port.trusted_ca.is_some());
@@ -243,7 +243,7 @@ fn drop_unknown(Launch { arguments, variables, notes, .. }: &mut Launch) {
     let is_urls = |name: &String| name.ends_with("-urls");
     let is_unknown = |name: &str| unknown.iter().any(|other| other == name);
     let is_kept = |name: String| {
-        let needed = flags::find(&name).and_then(|flag| flag.needs);
+        let needed = config_reader::find(&name).and_then(|flag| flag.needs);
         !(is_unknown(&name)
             || needed.is_some_and(is_unknown)
             || (is_urls(&name) && unknown.iter().any(is_urls)))

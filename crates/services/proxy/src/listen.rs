@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use http::Request;
 use http_body_util::BodyExt as _;
-use memory::{Budget, Pool};
-use serving::connection::{
+use inbound::connection::{
     COUNTED_BYTES_MAX, ConnectionOptions, Reply, RequestBody, RequestHandler, serve_connection,
 };
-use serving::{
+use inbound::{
     Gate, ListenOptions, bind_tcp, grpc_timeout, is_endless_call, is_grpc_call, tls_handshake,
 };
+use memory::{Budget, Pool};
 use tls::Acceptor;
 use tokio::net::TcpListener;
 use tokio::sync::watch;

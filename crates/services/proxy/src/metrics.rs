@@ -37,7 +37,7 @@ impl Metrics {
         add("watchers_coalescing", "gauge", help, &watchers);
         let name = "retcd_connections_refused_total";
         let help = "Connections that were refused or closed for lack of file descriptors.";
-        let refused = serving::refused();
+        let refused = inbound::refused();
         // Writing to a String does not fail.
         let _ = write!(text, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {refused}\n");
         text

@@ -21,11 +21,11 @@ use client::{Client, Endpoint, Scheme};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use http_body_util::Empty;
 use httpclient::{Address, Connection, Dialler, HeaderCase, Server, read_body};
+use inbound::descriptors::Reserve;
+use inbound::{metrics_response, profile};
 use proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use rpc::errors::Error;
 use serde_json::json;
-use serving::descriptors::Reserve;
-use serving::{metrics_response, profile};
 use tls::{Connector, Settings};
 use tokio::time::timeout;
 

@@ -1,6 +1,6 @@
 //! Everything around the core of a member: threads, sockets, timers, services, and the start from a data directory.
 //!
-//! `replica`, `machine` and the crates under them make the decisions; this crate carries them out. Start reading at
+//! `raft-driver`, `machine` and the crates under them make the decisions; this crate carries them out. Start reading at
 //! [`Member`], then `driver` for the threads, `grpc` for the path of a request, and `state` for what all requests share.
 //!
 //! A module imports only from the modules below it in this table. `cargo xtask layers` checks that.

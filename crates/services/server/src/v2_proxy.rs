@@ -26,11 +26,11 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header}
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
+use inbound::Admission;
+use inbound::descriptors::Reserve;
 use locks::{Mutex, MutexGuard};
 use peer::{CallError, Dialler, PeerClient, Question};
 use serde::{Deserialize, Serialize};
-use serving::Admission;
-use serving::descriptors::Reserve;
 use tls::Connector;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

@@ -31,7 +31,7 @@ pub(crate) fn merge_version(
 /// The variable that sets a flag.
 #[must_use]
 pub fn variable(flag_name: &str) -> String {
-    pflag::variable("ETCD_", flag_name)
+    cmdline::variable("ETCD_", flag_name)
 }
 
 /// Adds the flags that the environment sets to those of the command line.

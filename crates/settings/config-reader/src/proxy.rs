@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use pflag::{Flag, Flags, Kind, flag};
+use cmdline::{Flag, Flags, Kind, flag};
 use tls::{Ciphers, Pair, Settings, Versions};
 
 macro_rules! flags {

@@ -996,7 +996,7 @@ fn config_file_overrides_flags_and_variables_with_a_notice() {
 #[test]
 fn config_file_fuzz_corpus_passes() {
     let corpus =
-        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/config_file");
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus/config_file");
     let mut seeds = 0;
     for seed in std::fs::read_dir(corpus).unwrap() {
         let bytes = std::fs::read(seed.unwrap().path()).unwrap();

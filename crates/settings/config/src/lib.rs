@@ -1,6 +1,6 @@
 //! The settings of a member: their declarations, and the [`Config`] that holds their validated values.
 //!
-//! [`table`] declares each setting once. The crate `flags` reads their values from the command line, the environment and files.
+//! [`table`] declares each setting once. The crate `config-reader` reads their values from the command line, the environment and files.
 //!
 //! The library exports most types of this crate. Their members that are only for the server are hidden from the documentation.
 
@@ -25,11 +25,11 @@ use std::time::Duration;
 pub use ::versions::Version;
 pub use address::{Url, UrlError, parse_initial_cluster};
 pub use auto_join::{AutoJoin, JoinPassword};
+pub use cmdline::Setting;
 pub use dial::Timeouts as PeerTimeouts;
 pub use operations::{
     AuditLog, AuditOutput, AuditOutputs, AutoDefrag, Backup, BackupOptions, Reloaded, Reloader,
 };
-pub use pflag::Setting;
 pub use rate_limit::{
     AddressRateLimit, AnyRateLimit, RateLimit, RateLimitScope, parse_rate_limits,
 };

@@ -41,7 +41,7 @@ impl Backup {
     /// # Errors
     /// The backup URL or the S3 endpoint is invalid. The message omits the URL, which may contain credentials.
     pub fn check(&self) -> Result<(), String> {
-        let location = archive_store::Location::parse(&self.url)
+        let location = backup_store::Location::parse(&self.url)
             .map_err(|error| format!("--backup-url: {error}"))?;
         if location.folder().is_some() {
             return Ok(());
@@ -76,13 +76,13 @@ impl Backup {
     }
 
     #[doc(hidden)]
-    pub fn store_options(&self) -> archive_store::Options {
-        archive_store::Options {
+    pub fn store_options(&self) -> backup_store::Options {
+        backup_store::Options {
             endpoint: self.s3_endpoint.clone(),
             endpoint_ca: self.s3_endpoint_ca.clone(),
             region: self.s3_region.clone(),
             instance_credentials: self.s3_instance_credentials,
-            ..archive_store::Options::default()
+            ..backup_store::Options::default()
         }
     }
 }
@@ -130,7 +130,7 @@ impl BackupOptions {
 
     #[doc(hidden)]
     pub fn set_s3_addressing_style(&mut self, style: &str) -> Result<(), String> {
-        self.s3_path_style = archive_store::Options::parse_addressing_style(style)
+        self.s3_path_style = backup_store::Options::parse_addressing_style(style)
             .map_err(|error| format!("--backup-s3-addressing-style: {error}"))?;
         Ok(())
     }
@@ -144,8 +144,8 @@ impl BackupOptions {
     }
 
     #[doc(hidden)]
-    pub fn codec(&self) -> Result<archive_store::Codec, String> {
-        archive_store::Codec::new(self.compress, &self.recipients)
+    pub fn codec(&self) -> Result<backup_store::Codec, String> {
+        backup_store::Codec::new(self.compress, &self.recipients)
             .map_err(|error| format!("--backup-recipient: {error}"))
     }
 }

@@ -4,7 +4,7 @@
 //! of [`Flag`] say whether it reloads, whether it is secret, and whether members should agree on it. With `=> field: Type`, the line also
 //! gives the field of [`Config`], with its default, its parser and its reload.
 //!
-//! `derived` has the fields that combine several flags, or follow a rule of etcd's. The crate `flags` computes them.
+//! `derived` has the fields that combine several flags, or follow a rule of etcd's. The crate `config-reader` computes them.
 
 mod expand;
 

@@ -254,8 +254,14 @@ mod tests {
 
     #[test]
     fn log_caller_is_a_file_with_its_directory() {
-        assert_eq!(caller(Some("crates/server/src/driver/node.rs"), Some(7)), "driver/node.rs:7");
-        assert_eq!(caller(Some("crates/server/src/member.rs"), Some(7)), "server/member.rs:7");
+        assert_eq!(
+            caller(Some("crates/services/server/src/driver/node.rs"), Some(7)),
+            "driver/node.rs:7"
+        );
+        assert_eq!(
+            caller(Some("crates/services/server/src/member.rs"), Some(7)),
+            "server/member.rs:7"
+        );
         assert_eq!(caller(Some("main.rs"), Some(1)), "main.rs:1");
     }
 

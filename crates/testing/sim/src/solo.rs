@@ -15,7 +15,7 @@ use machine::{Machine, Version};
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{InternalRaftRequest, LeaseRevokeRequest, RequestHeader};
-use replica::Proposal;
+use raft_driver::Proposal;
 use stages::apply::Policy;
 use stages::commit::{self, AfterCommit, Job};
 use stages::defrag::DefragPolicy;
@@ -142,7 +142,7 @@ impl Environment for Surroundings {
         self.space = status.clone();
     }
 
-    fn batch_begins(&mut self, entries: &[replica::Committed]) {
+    fn batch_begins(&mut self, entries: &[raft_driver::Committed]) {
         self.taps.iter_mut().for_each(|tap| tap.batch_begins(entries));
     }
 
@@ -307,7 +307,7 @@ impl Solo {
     /// [`Failure`].
     pub fn lead(&mut self) -> Result<(), Failure> {
         self.settle()?;
-        self.inputs.push(Input::Replica(replica::Input::Campaign));
+        self.inputs.push(Input::Replica(raft_driver::Input::Campaign));
         self.settle()
     }
 
@@ -325,7 +325,7 @@ impl Solo {
             request: Some(request),
             ..InternalRaftRequest::default()
         };
-        self.inputs.push(Input::Replica(replica::Input::Propose(Proposal {
+        self.inputs.push(Input::Replica(raft_driver::Input::Propose(Proposal {
             request_id,
             data: Bytes::from(request.encode_to_vec()),
             request: Arc::new(request),

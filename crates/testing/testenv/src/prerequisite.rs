@@ -48,7 +48,7 @@ pub fn root_or_skip(action: &str) -> bool {
 /// if it is missing.
 #[track_caller]
 pub fn shared_or_skip(name: &str) -> Option<PathBuf> {
-    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared");
+    let default = || Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../../shared");
     let directory = env::var_os("RETCD_SHARED").map_or_else(default, PathBuf::from).join(name);
     if !directory.is_dir() {
         skip("shared", &format!("the external test data {name} is missing: set RETCD_SHARED"));

@@ -13,7 +13,7 @@ const COMMAND: &str = "UPDATE_GOLDEN=1 cargo test --workspace --lib reference_pa
 /// If the page is stale, or has no marker line.
 #[track_caller]
 pub fn check_reference_page(name: &str, generated: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../docs").join(name);
     let page = fs::read_to_string(&path).expect("the reference page exists");
     let marker = format!("<!-- The rest of this page is generated from the code: {COMMAND} -->\n");
     let Some((introduction, found)) = page.split_once(&marker) else {

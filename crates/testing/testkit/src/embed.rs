@@ -23,7 +23,7 @@ pub const NEWER: &[&str] = &["3.6", "3.7"];
 const TOOLS: &[&str] = &["etcdctl", "etcdutl"];
 
 /// Folder of the program's source.
-const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/embed");
+const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../tests/embed");
 
 /// Places of the program `go`.
 const GO: &[&str] = &["go", "/usr/local/go/bin/go"];

@@ -79,7 +79,7 @@ fn find_ours() -> Result<Programs> {
         let status = Command::new(cargo)
             .args(["build", "--quiet", "--workspace", "--bins", "--examples", "--profile", profile])
             .arg("--manifest-path")
-            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml"))
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../../../Cargo.toml"))
             .arg("--target-dir")
             .arg(folder.parent().context("no target folder")?)
             .status()

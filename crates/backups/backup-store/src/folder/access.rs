@@ -16,7 +16,7 @@ use std::os::unix::fs::{
 };
 use std::path::Path;
 
-use archive::Name;
+use backup_format::Name;
 use gotext::{shell_quote, system_error};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;

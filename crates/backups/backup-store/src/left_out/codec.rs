@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::sync::mpsc;
 
-use archive::Encoding;
+use backup_format::Encoding;
 
 use crate::Error;
 

@@ -8,7 +8,7 @@ mod upload;
 use std::pin::Pin;
 use std::{fmt, io};
 
-use archive::Object;
+use backup_format::Object;
 use bytes::Bytes;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::{HttpError, HttpErrorKind};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
-use archive::{
+use backup_format::{
     Catalog, ChainId, Damage, Deletion, MANIFEST_BYTES_MAX, Manifest, Name, Object, Part,
     Retention, Scope, Time,
 };

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 use std::time::Instant;
 
-use archive::{Encoding, FormatError, MANIFEST_BYTES_MAX, Manifest, Name, Stored};
+use backup_format::{Encoding, FormatError, MANIFEST_BYTES_MAX, Manifest, Name, Stored};
 use bytes::{Bytes, BytesMut};
 use sha256::Sha256;
 

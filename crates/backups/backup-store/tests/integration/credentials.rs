@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use archive_store::{Error, Options, Store};
+use backup_store::{Error, Options, Store};
 
 use crate::mock::{EMPTY_LISTING, Mock, response};
 use crate::support::{failure, open};

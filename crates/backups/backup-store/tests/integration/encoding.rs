@@ -3,8 +3,8 @@
 use std::fs;
 
 use age::secrecy::ExposeSecret as _;
-use archive::{Scope, Target};
-use archive_store::{BlockingStore, Codec, Error, Identities};
+use backup_format::{Scope, Target};
+use backup_store::{BlockingStore, Codec, Error, Identities};
 
 use crate::support::{backup, download, failure, open_folder, publish_chain};
 

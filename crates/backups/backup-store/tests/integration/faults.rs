@@ -4,7 +4,7 @@ use std::io::{self, Read as _};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use archive_store::{Options, Store};
+use backup_store::{Options, Store};
 
 use crate::mock::{EMPTY_LISTING, Mock, response, static_env};
 use crate::support::{backup, failure, open};
@@ -33,7 +33,7 @@ async fn silent_or_stalled_server_times_out() {
         let store = open("s3://bucket", &short_timeout(), &mock.env()).unwrap();
         let (manifest, snapshot) = backup(1, 100);
         for error in [
-            failure(store.catalog(archive::Scope::All).await),
+            failure(store.catalog(backup_format::Scope::All).await),
             failure(store.publish(&manifest, snapshot).await),
             failure(store.verify(&manifest).await),
             failure(store.delete("x").await),
@@ -208,12 +208,12 @@ async fn unreadable_manifest_is_a_problem_of_its_chain() {
         _ => response(403, ""),
     })
     .await;
-    let problems = store(&mock).catalog(archive::Scope::All).await.unwrap().problems;
+    let problems = store(&mock).catalog(backup_format::Scope::All).await.unwrap().problems;
     assert!(
         problems.len() == 2
             && problems
                 .iter()
-                .all(|problem| matches!(problem.damage, archive::Damage::Unreadable(_)))
+                .all(|problem| matches!(problem.damage, backup_format::Damage::Unreadable(_)))
     );
 }
 

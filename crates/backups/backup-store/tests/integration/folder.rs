@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Command;
 use std::{env, fs};
 
-use archive::Target;
-use archive_store::Location;
+use backup_format::Target;
+use backup_store::Location;
 use testenv::CommandExt as _;
 
 use crate::support::{
@@ -93,9 +93,9 @@ fn urls_are_parsed_and_invalid_ones_are_not_quoted() {
 #[tokio::test]
 async fn real_etcdutl_restores_a_published_backup() {
     let Some(real) = testkit::programs::real_or_skip() else { return };
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../archive/testdata/format-1");
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../backup-format/testdata/format-1");
     let plan = open_folder(&golden)
-        .catalog(archive::Scope::All)
+        .catalog(backup_format::Scope::All)
         .await
         .unwrap()
         .plan(Target::Latest, None)

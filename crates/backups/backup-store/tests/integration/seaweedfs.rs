@@ -1,6 +1,6 @@
 //! Stores on a real S3 server. There is only one test, because the server takes seconds to start.
 
-use archive_store::Options;
+use backup_store::Options;
 use testkit::s3::S3Server;
 
 use crate::support::{backup, check_life_cycle, check_read_only, failure, open, publish_chain};

@@ -3,8 +3,8 @@
 use std::io::Cursor;
 use std::path::Path;
 
-use archive::{ChainId, Manifest, Name, Point, Retention, SegmentBuilder, Target, Time};
-use archive_store::{BlockingStore, Error, Identities, Location, Options, Store};
+use backup_format::{ChainId, Manifest, Name, Point, Retention, SegmentBuilder, Target, Time};
+use backup_store::{BlockingStore, Error, Identities, Location, Options, Store};
 use bytes::Bytes;
 use raft::{Entry, LogIndex};
 use sha256::Sha256;
@@ -28,7 +28,7 @@ pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
         stored: None,
         base: None,
         writer: None,
-        history_ids: archive::HistoryIds::default(),
+        history_ids: backup_format::HistoryIds::default(),
         size_bytes: snapshot.len() as u64,
         sha256,
     };
@@ -69,7 +69,7 @@ pub(crate) async fn publish_chain(store: &Store, number: u64, len: usize) -> Man
 
 /// Fills an empty store, prunes it, and damages it.
 pub(crate) async fn check_life_cycle(store: &Store) {
-    assert!(store.catalog(archive::Scope::All).await.unwrap().chains.is_empty());
+    assert!(store.catalog(backup_format::Scope::All).await.unwrap().chains.is_empty());
     let foreign = ["notes.txt", "other/20261226T040000Z-0000000000000001.db"];
     for name in foreign {
         store.put(name, "foreign".into()).await.unwrap();
@@ -77,7 +77,7 @@ pub(crate) async fn check_life_cycle(store: &Store) {
     publish_chain(store, 1, 100).await;
     // This snapshot has two pieces.
     let manifest = publish_chain(store, 2, 9 << 20).await;
-    assert_eq!(store.catalog(archive::Scope::Backups).await.unwrap().chains.len(), 2);
+    assert_eq!(store.catalog(backup_format::Scope::Backups).await.unwrap().chains.len(), 2);
 
     let retention = Retention { keep: 1, ..Retention::default() };
     assert_eq!(store.prune(&retention, manifest.chain, false).await.unwrap(), 3);
@@ -88,7 +88,7 @@ pub(crate) async fn check_life_cycle(store: &Store) {
     }
 
     let plan =
-        store.catalog(archive::Scope::All).await.unwrap().plan(Target::Latest, None).unwrap();
+        store.catalog(backup_format::Scope::All).await.unwrap().plan(Target::Latest, None).unwrap();
     let segment = plan.segments[0];
     let read_segment = move |store: &BlockingStore| store.segment(&manifest, &segment);
     assert!(
@@ -104,7 +104,7 @@ pub(crate) async fn check_life_cycle(store: &Store) {
     assert_eq!(store.list().await.unwrap().len(), 3 + 1);
 
     store.put(&Name::Manifest(bad.chain).to_string(), Bytes::new()).await.unwrap();
-    assert_eq!(store.catalog(archive::Scope::All).await.unwrap().problems.len(), 1);
+    assert_eq!(store.catalog(backup_format::Scope::All).await.unwrap().problems.len(), 1);
     store.put_log(&Name::Segment(segment), Bytes::new()).await.unwrap();
     assert!(failure(blocking(store, read_segment.clone()).await).contains("not a log segment"));
     for _attempt in 0..2 {
@@ -118,7 +118,7 @@ pub(crate) async fn check_life_cycle(store: &Store) {
 pub(crate) fn check_read_only(store: Store) -> String {
     let store = BlockingStore::new(store, Identities::default()).unwrap();
     let plan = store
-        .run(|store| store.catalog(archive::Scope::All))
+        .run(|store| store.catalog(backup_format::Scope::All))
         .unwrap()
         .plan(Target::Latest, None)
         .unwrap();

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use raft::{
     Append, Entry, HardState, LogIndex, Message, NodeId, Peer, Snapshot, SplitMix64, codec,
 };
-use replica::{Effect, Input, Replica, Setup};
+use raft_driver::{Effect, Input, Replica, Setup};
 
 const SEEDS: u64 = 100;
 

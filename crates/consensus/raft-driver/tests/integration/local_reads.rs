@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raft::{
     Body, ConfChange, ConfChangeKind, HardState, LogIndex, Message, NodeId, Peer, Snapshot, codec,
 };
-use replica::{Apply, Effect, Input, Proposal, Replica, Setup};
+use raft_driver::{Apply, Effect, Input, Proposal, Replica, Setup};
 
 /// A member whose writes are durable at once. It applies entries only when the test calls [`Member::apply`].
 struct Member {

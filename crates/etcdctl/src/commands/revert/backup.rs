@@ -1,7 +1,7 @@
 //! A backup as the source of the old keys, and the checks that it fits the cluster and the revision.
 
+use cmdline::Flags;
 use etcdutl::Database;
-use pflag::Flags;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use super::cluster::{Cluster, explain};

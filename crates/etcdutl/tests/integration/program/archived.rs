@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use archive::{ChainId, Manifest, Name, Point, SegmentBuilder, Time};
+use backup_format::{ChainId, Manifest, Name, Point, SegmentBuilder, Time};
 use machine::{Committed, Machine};
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
@@ -56,7 +56,7 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
         stored: None,
         base: None,
         writer: None,
-        history_ids: archive::HistoryIds::default(),
+        history_ids: backup_format::HistoryIds::default(),
         size_bytes: backup.len() as u64,
         sha256,
     };
@@ -67,7 +67,7 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
         path
     };
     write(Name::Manifest(chain), &manifest.encode());
-    let mut files = vec![write(Name::Snapshot(chain, archive::Encoding::Plain), &backup)];
+    let mut files = vec![write(Name::Snapshot(chain, backup_format::Encoding::Plain), &backup)];
     let mut builder = SegmentBuilder::new(chain, point(start));
     for index in start + 1..=start + 10 * segments {
         builder.push(&entry(index)).unwrap();
@@ -266,9 +266,9 @@ fn database_at_reads_a_folder_or_a_file() {
     write_chain(&folder, 7, 5, 1);
     let read = |name: &str| {
         let path = folder.path().join(name).display().to_string();
-        let database = etcdutl::database_at(path.as_bytes(), 9, None, &pflag::Flags::default())?;
+        let database = etcdutl::database_at(path.as_bytes(), 9, None, &cmdline::Flags::default())?;
         let revision = database.reader()?.current_revision();
-        Ok::<_, pflag::Failure>((
+        Ok::<_, cmdline::Failure>((
             revision,
             database.cluster_id(),
             database.member_ids()?.is_empty(),
@@ -360,7 +360,7 @@ fn verify_reports_each_chain_without_a_key_and_goes_on() {
         change_manifest(&backup, |manifest| {
             let (size_bytes, recipients) = (manifest.size_bytes, vec![format!("age1key{start}")]);
             manifest.stored =
-                Some(archive::Stored { size_bytes, sha256: "0".repeat(64), recipients });
+                Some(backup_format::Stored { size_bytes, sha256: "0".repeat(64), recipients });
         });
         fs::rename(&backup, backup.with_extension("db.zst.age")).unwrap();
     }
@@ -376,8 +376,9 @@ fn verify_reports_each_chain_without_a_key_and_goes_on() {
 #[test]
 fn list_does_not_call_a_pending_upload_a_gap() {
     // A clock that is slightly ahead keeps the backup recent on a slow machine.
-    let recent =
-        Time::from_unix(std::time::UNIX_EPOCH.elapsed().unwrap() + archive::CLOCK_SKEW_MAX / 2);
+    let recent = Time::from_unix(
+        std::time::UNIX_EPOCH.elapsed().unwrap() + backup_format::CLOCK_SKEW_MAX / 2,
+    );
     for (time, archives_log, log_end, is_pending) in [
         (recent, true, 15, true),
         (point(30).time, true, 15, false),
@@ -385,8 +386,11 @@ fn list_does_not_call_a_pending_upload_a_gap() {
         (recent, true, 25, false),
     ] {
         let folder = folder();
-        let writer =
-            Some(archive::Writer { archives_log, log_end: Some(log_end), ..Default::default() });
+        let writer = Some(backup_format::Writer {
+            archives_log,
+            log_end: Some(log_end),
+            ..Default::default()
+        });
         change_manifest(&write_chain(&folder, 1, 5, 1)[0], |old| old.writer = writer);
         change_manifest(&write_chain(&folder, 1, 30, 0)[0], |new| {
             (new.writer, new.point.time) = (writer, time)
@@ -413,7 +417,7 @@ fn prune_and_delete_keep_a_log_that_has_no_objects_yet_and_say_so() {
     let [live, _] = [(5, true), (6, false)].map(|(start, archives_log)| {
         let backup = write_chain(&folder, 1, start, 0).remove(0);
         change_manifest(&backup, |manifest| {
-            manifest.writer = Some(archive::Writer { archives_log, ..Default::default() });
+            manifest.writer = Some(backup_format::Writer { archives_log, ..Default::default() });
             (manifest.member_id, manifest.point.time) = (start, now);
         });
         backup
@@ -436,7 +440,8 @@ fn list_asks_for_a_chain_only_if_a_restore_needs_one() {
         [(0xa, 5), (0xb, 30)].map(|(id, start)| write_chain(&folder, id, start, 0).remove(0));
     assert!(etcdutl(&folder, "snapshot list b").1.contains("--chain"));
     let source = Manifest::decode(&fs::read(old.with_extension("json")).unwrap()).unwrap();
-    let state = archive::MemberState::restored_from(&source, 6, &archive::Catalog::default());
+    let state =
+        backup_format::MemberState::restored_from(&source, 6, &backup_format::Catalog::default());
     change_manifest(&new, |manifest| manifest.origin = Some(state.origin));
     let out = etcdutl(&folder, "snapshot list b").1;
     assert!(out.contains("takes timeline 2") && !out.contains("--chain"), "{out}");

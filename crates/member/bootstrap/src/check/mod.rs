@@ -26,7 +26,7 @@ use bytes::Bytes;
 use machine::{Committed, Fatal, Machine, Membership, Quota, Version};
 use prost::Message as _;
 use proto::etcdserverpb::{AlarmType, Metadata};
-use replica::{Effect, Input};
+use raft_driver::{Effect, Input};
 use vfs::overlay;
 
 use crate::error::id_list;
@@ -70,7 +70,7 @@ impl CheckOptions {
             machine,
             asked_version: self.asked_version,
             force_new_cluster: false,
-            catchup_bytes: replica::RESTART_BYTES,
+            catchup_bytes: raft_driver::RESTART_BYTES,
             election_ticks: 10,
             pre_vote: true,
             seed: 1,
@@ -307,7 +307,7 @@ fn replay(member: &mut Member, index: u64) -> Result<Option<Membership>, crate::
         for effect in std::mem::take(&mut effects) {
             // A start also writes and sends. Nothing committed depends on it.
             let Effect::Apply(apply) = effect else { continue };
-            for replica::Committed { entry, .. } in apply.entries {
+            for raft_driver::Committed { entry, .. } in apply.entries {
                 let index = entry.index;
                 let entry = Committed::from_entry(raft::codec::entry_to_proto(&entry))?;
                 for effect in

@@ -13,7 +13,7 @@ use crate::testing::{
 use crate::{Member, Options, Origin, open};
 
 /// The database of a member of etcd 3.5.30 at revision 101. Its cluster has a learner and a removed member.
-const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
+const DATABASE: &[u8] = include_bytes!("../../../../storage/backend/tests/fixtures/rich-3.5.30.db");
 
 /// A cluster of one with etcd's default peer URL, which is the placeholder of `--force-new-cluster` too.
 fn default_cluster() -> Founding {

@@ -1,5 +1,5 @@
-use archive::{ChainId, Manifest, SegmentBuilder, Time};
 use backend::schema::Bucket;
+use backup_format::{ChainId, Manifest, SegmentBuilder, Time};
 use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
@@ -51,7 +51,7 @@ impl Live {
             stored: None,
             base: None,
             writer: None,
-            history_ids: archive::HistoryIds::default(),
+            history_ids: backup_format::HistoryIds::default(),
             size_bytes: 0,
             sha256: [0; 32],
         };

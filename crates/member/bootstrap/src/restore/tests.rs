@@ -8,7 +8,7 @@ use crate::testing::{ids, run_until_leader};
 use crate::{Beginning, Dirs, Error, Member, Options, Origin, check_restore_finished};
 
 /// The database of a member of etcd 3.5.30 with keys, leases, users and an alarm, at revision 101.
-const DATABASE: &[u8] = include_bytes!("../../../backend/tests/fixtures/rich-3.5.30.db");
+const DATABASE: &[u8] = include_bytes!("../../../../storage/backend/tests/fixtures/rich-3.5.30.db");
 
 fn file(content: &[u8]) -> Arc<dyn File> {
     let file = SimDisk::new().dir().open("backup", OpenMode::Create).unwrap();

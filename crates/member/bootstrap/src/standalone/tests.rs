@@ -1,5 +1,5 @@
 use raft::Role;
-use replica::Input;
+use raft_driver::Input;
 use vfs::sim::{LoseAll, SimDisk};
 
 use super::*;

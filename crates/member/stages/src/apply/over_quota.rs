@@ -11,7 +11,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{AlarmRequest, InternalRaftRequest, RequestHeader};
-use replica::{Input, Proposal};
+use raft_driver::{Input, Proposal};
 
 use super::{Answer, ApplyStage, Output};
 use crate::Environment;

@@ -20,7 +20,7 @@ use backend::schema::members;
 use backend::{Cause, Damage, OwnFile};
 use machine::{Applied, Committed, Fatal, Machine};
 use raft::EntryId;
-use replica::Input;
+use raft_driver::Input;
 use vfs::Dir;
 
 use super::{ApplyStage, Output};
@@ -318,7 +318,7 @@ impl<W> ApplyStage<W> {
             .map_err(|error| failed(&error))?;
         let entries = entries.into_iter().map(|entry| {
             let entry = raft::codec::entry_from_proto(entry).map_err(|error| failed(&error))?;
-            Ok(replica::Committed { entry, request: None })
+            Ok(raft_driver::Committed { entry, request: None })
         });
         self.apply(entries.collect::<Result<_, Fatal>>()?, None, env, output)?;
         Ok(true)

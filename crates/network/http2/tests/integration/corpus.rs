@@ -12,7 +12,7 @@ const TARGETS: [(&str, Target); 2] =
     [("http2_headers", fuzz::http2_headers), ("http2_connection", fuzz::http2_connection)];
 
 fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus").join(target);
     let files = std::fs::read_dir(folder).unwrap().map(|file| file.unwrap().path());
     let mut seeds: Vec<_> =
         files.map(|path| (path.display().to_string(), std::fs::read(&path).unwrap())).collect();

@@ -22,7 +22,7 @@ const CORPUS: [(&str, Accepted); 8] = [
 ];
 
 fn seed(name: &str) -> Vec<u8> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/certificates");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus/certificates");
     std::fs::read(folder.join(name)).unwrap()
 }
 

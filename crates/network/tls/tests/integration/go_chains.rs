@@ -60,7 +60,7 @@ async fn handshake(
 
 #[tokio::test]
 async fn tls_verdicts_are_those_of_etcd() {
-    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(workspace.join("target"), Into::into);
     let generator = std::env::var_os("RETCD_EMBED_ETCD")
         .map_or(target.join("embed-etcd"), Into::into)

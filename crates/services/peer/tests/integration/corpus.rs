@@ -17,7 +17,7 @@ const TARGETS: [(&str, Target); 5] = [
 ];
 
 fn seeds(target: &str) -> Vec<(String, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus").join(target);
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus").join(target);
     let files = std::fs::read_dir(folder).unwrap();
     let mut seeds: Vec<_> = files
         .map(|file| {

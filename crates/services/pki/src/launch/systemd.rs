@@ -339,7 +339,8 @@ mod tests {
         );
         fs::write(folder.path().join("etcd.service.d/own.conf"), drop_in).unwrap();
         let launch =
-            Launch::of_file(&unit, include_bytes!("../../../../packaging/etcd.service")).unwrap();
+            Launch::of_file(&unit, include_bytes!("../../../../../packaging/etcd.service"))
+                .unwrap();
         assert_eq!(launch.arguments, ["--cert-file=a b", "--auto-tls=true"]);
         assert_eq!(
             (&*launch.variables["ETCD_NAME"], launch.variables.get("ETCD_KEY_FILE")),

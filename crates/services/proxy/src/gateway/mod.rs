@@ -20,9 +20,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use inbound::descriptors::Reserve;
+use inbound::{Admission, Gate, socket};
 use locks::Mutex;
-use serving::descriptors::Reserve;
-use serving::{Admission, Gate, socket};
 use tls::Socket;
 use tokio::net::{TcpListener, TcpStream};
 
@@ -111,7 +111,7 @@ pub enum StartError {
         listen_address: String,
     },
     /// The listen address cannot be bound.
-    #[error("listen tcp {address}: {}", serving::bind_error(source))]
+    #[error("listen tcp {address}: {}", inbound::bind_error(source))]
     Listen {
         /// Address as it was configured.
         address: String,

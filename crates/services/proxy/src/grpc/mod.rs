@@ -25,10 +25,10 @@ use std::time::Duration;
 
 use axum::extract::Request;
 use client::Client;
+use inbound::connection::ConnectionOptions;
+use inbound::descriptors::Reserve;
+use inbound::{Admission, Gate};
 use memory::Budget;
-use serving::connection::ConnectionOptions;
-use serving::descriptors::Reserve;
-use serving::{Admission, Gate};
 use tls::{Acceptor, Settings};
 use tokio::net::TcpListener;
 use tokio::task::AbortHandle;
@@ -117,7 +117,7 @@ pub struct Options {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The listen address cannot be bound.
-    #[error("listen tcp {address}: {}", serving::bind_error(source))]
+    #[error("listen tcp {address}: {}", inbound::bind_error(source))]
     Listen {
         /// Address as it was configured.
         address: String,

@@ -4,10 +4,10 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
+use inbound::connection::{MEMORY_WAIT_LIMIT, NoRequestMemory};
+use inbound::is_endless_call;
 use memory::{Pool, Reservation};
 use rpc::wording::reworded;
-use serving::connection::{MEMORY_WAIT_LIMIT, NoRequestMemory};
-use serving::is_endless_call;
 use tonic::Status;
 
 /// Largest request, also after decompression: the default of tonic and of grpc-go, which etcd's proxy keeps.
@@ -33,7 +33,7 @@ pub(super) async fn call(pool: &Pool, mut request: Request, next: Next) -> Respo
 
 /// Receives a compressed body, and reserves the memory that decompressing it can take.
 async fn reserve_for_gzip(pool: &Pool, body: &mut Body) -> Result<Option<Reservation>, Status> {
-    let received = serving::gzip::receive(std::mem::take(body), MESSAGE_BYTES_MAX).await;
+    let received = inbound::gzip::receive(std::mem::take(body), MESSAGE_BYTES_MAX).await;
     let (compressed, bytes) = received.map_err(|error| Status::from_error(error.into_inner()))?;
     *body = compressed.into();
     let Some(bytes) = bytes else { return Ok(None) };

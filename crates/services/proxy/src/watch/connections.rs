@@ -7,8 +7,8 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use client::Client;
+use inbound::descriptors::{self, Permit, Reserve};
 use locks::Mutex;
-use serving::descriptors::{self, Permit, Reserve};
 
 /// The additional connections take at most this fraction of the file descriptors. Further streams wait until others have ended.
 const DESCRIPTORS_DIVISOR: usize = 8;

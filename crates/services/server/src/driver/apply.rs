@@ -63,7 +63,7 @@ impl ApplyDriver {
 }
 
 /// Gives raft the stage's inputs.
-fn report(inputs: Vec<replica::Input>, node: &Sender<Work>, unreported: &mut Unreported) {
+fn report(inputs: Vec<raft_driver::Input>, node: &Sender<Work>, unreported: &mut Unreported) {
     if unreported.must_wake(&inputs) {
         node.send_all(inputs.into_iter().map(Work::from));
     } else if !inputs.is_empty() {
@@ -97,7 +97,7 @@ impl Recipients {
         let Output { inputs: _, answers, events, reloaded, jobs, replaced } = output;
         if is_direct {
             let _entered = self.executor.enter();
-            serving::connection::respond_directly(|| {
+            inbound::connection::respond_directly(|| {
                 answer(&self.waiters, answers);
                 self.deliver_rest((events, reloaded), jobs);
             });

@@ -254,7 +254,7 @@ impl Environment for MemberEnvironment {
         metrics.snap_save.observe(encoding + writing);
     }
 
-    fn batch_begins(&mut self, entries: &[replica::Committed]) {
+    fn batch_begins(&mut self, entries: &[raft_driver::Committed]) {
         if let Some(archive) = &mut self.archive {
             archive.batch_begins(entries);
         }

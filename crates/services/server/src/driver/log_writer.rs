@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raft::Append;
-use replica::Input;
+use raft_driver::Input;
 use stages::log::{LogWork, take_responses};
 use stages::schedule::{Due, Stage};
 use stages::{Environment as _, LogWriter};

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 
 use peer::Poller;
-use replica::Status;
+use raft_driver::Status;
 use stages::apply::Order;
 use stages::log::LogWork;
 use stages::node::{Effect, Failure};

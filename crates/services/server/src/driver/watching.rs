@@ -5,7 +5,7 @@
 //!
 //! The apply stage sends events through a mailbox, and sends none while there are no streams. If the watch thread is idle and there are only
 //! a few events and watchers, apply saves the wake-up: it runs the turn itself, and may poll the streams
-//! ([`serving::connection::respond_directly`]). That is the only case in which apply can block on the watch stage's lock.
+//! ([`inbound::connection::respond_directly`]). That is the only case in which apply can block on the watch stage's lock.
 //!
 //! Memory. If the mailbox is full (`Limits::watch_mailbox_bytes`), the apply stage skips events, and watchers read them from
 //! history. The `watch` pool is divided as follows. No stream ever waits for it.

@@ -166,7 +166,7 @@ fn check_member(
         return Err(Error::NotSupportedForLearner.status_with(has_precondition_codes));
     }
     if server.local.version.checks_client_version()
-        && let Some(version) = serving::find_header(call.metadata().as_ref(), CLIENT_API_VERSION)
+        && let Some(version) = inbound::find_header(call.metadata().as_ref(), CLIENT_API_VERSION)
         && std::str::from_utf8(version.as_bytes()).is_err()
     {
         return Err(Error::InvalidClientAPIVersion.into());

@@ -24,9 +24,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use inbound::connection::{Reply, RequestBody};
 use memory::Reservation;
 use otlp::Span;
-use serving::connection::{Reply, RequestBody};
 use tokio_stream::Stream;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
@@ -431,7 +431,7 @@ impl Call {
     }
 
     pub(super) fn requires_leader(&self) -> bool {
-        serving::find_header(self.metadata.as_ref(), HAS_LEADER)
+        inbound::find_header(self.metadata.as_ref(), HAS_LEADER)
             .is_some_and(|value| value.as_bytes() == b"true")
     }
 

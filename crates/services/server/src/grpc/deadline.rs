@@ -24,7 +24,7 @@ pub(super) struct Deadline(Instant);
 impl Deadline {
     /// Reads the headers of a call. Returns `None` if the call has no deadline, or one beyond the clock's range.
     pub(super) fn of_call(headers: &HeaderMap) -> Result<Option<Self>, Status> {
-        let timeout = serving::grpc_timeout(headers).map_err(Status::internal)?;
+        let timeout = inbound::grpc_timeout(headers).map_err(Status::internal)?;
         Ok(timeout.and_then(|timeout| Instant::now().checked_add(timeout)).map(Self))
     }
 

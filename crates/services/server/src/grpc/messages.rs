@@ -3,6 +3,7 @@
 use std::future::{Future, ready};
 
 use bytes::Bytes;
+use inbound::connection::Reply;
 use lease::LeaseId;
 use machine::quota;
 use memory::{Budget, Reservation};
@@ -13,7 +14,6 @@ use proto::nested::{Nested as _, NestedError};
 use proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use rpc::errors::Error;
 use rpc::{health, operations};
-use serving::connection::Reply;
 use tonic::Status;
 use tonic::body::Body;
 

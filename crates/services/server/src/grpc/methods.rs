@@ -4,9 +4,9 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use inbound::connection::Reply;
 use machine::Version;
 use rpc::raw::{DELETE_RANGE_PATH, PUT_PATH, RANGE_PATH, TXN_PATH};
-use serving::connection::Reply;
 use tonic::Status;
 use tonic::body::Body;
 

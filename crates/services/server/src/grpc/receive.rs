@@ -4,10 +4,10 @@ use std::future::{Ready, ready};
 
 use bytes::{Buf as _, Bytes};
 use http::HeaderMap;
+use inbound::connection::MEMORY_WAIT_LIMIT;
 use memory::{Pool, Reservation};
 use prost::Message;
 use rpc::raw::{RawCodec, RawEncoder, Reply};
-use serving::connection::MEMORY_WAIT_LIMIT;
 use tonic::body::Body;
 use tonic::codec::{BufferSettings, Codec, CompressionEncoding, DecodeBuf, Decoder};
 use tonic::server::{ClientStreamingService, Grpc, UnaryService};
@@ -46,7 +46,7 @@ fn plain_message(headers: &HeaderMap, body: &CallBody, bytes_max: usize) -> Opti
         return None;
     };
     let is_whole = u32::from_be_bytes(*length) as usize == message.len();
-    (is_whole && message.len() <= bytes_max && serving::find_header(headers, ENCODING).is_none())
+    (is_whole && message.len() <= bytes_max && inbound::find_header(headers, ENCODING).is_none())
         .then(|| bytes.slice(PREFIX_BYTES..))
 }
 
@@ -59,7 +59,7 @@ async fn through_tonic(
     let mut _reservation = None;
     if headers.contains_key(ENCODING) {
         let (compressed, bytes) =
-            serving::gzip::receive(Body::from(body), server.message_bytes_max()).await?;
+            inbound::gzip::receive(Body::from(body), server.message_bytes_max()).await?;
         body = CallBody::Whole(compressed);
         if let Some(bytes) = bytes {
             _reservation = Some(reserve(&server.memory.requests, bytes).await?);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use http::{HeaderMap, StatusCode};
-use serving::connection::Reply;
+use inbound::connection::Reply;
 use tonic::body::Body;
 
 use super::call::{self, Answer, CallBody};

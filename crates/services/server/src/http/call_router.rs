@@ -6,7 +6,7 @@
 //!                          └─ all others ──► a function of the request (health, metrics, gateway, or a refusal)
 //! ```
 //!
-//! Only [`serving::is_grpc_call`] decides which requests are calls. A listener that serves no gRPC has no services here.
+//! Only [`inbound::is_grpc_call`] decides which requests are calls. A listener that serves no gRPC has no services here.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -16,8 +16,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use http::{Request, Response};
-use serving::connection::{Reply, RequestBody, RequestHandler};
-use serving::is_grpc_call;
+use inbound::connection::{Reply, RequestBody, RequestHandler};
+use inbound::is_grpc_call;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tower_service::Service;
@@ -164,6 +164,6 @@ fn is_endless(target: &[u8]) -> bool {
                 | b"election/campaign"
                 | b"election/observe"
         ),
-        None => serving::is_endless_call(path),
+        None => inbound::is_endless_call(path),
     }
 }

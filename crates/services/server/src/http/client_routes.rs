@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::extract::Request;
-use serving::has_grpc_content_type;
+use inbound::has_grpc_content_type;
 
 use super::call_router::CallRouter;
 use super::errors::{not_found, not_grpc};

@@ -350,10 +350,10 @@ mod tests {
         // Let the read time out. The member itself may report that there is no leader first; then try
         // again.
         loop {
-            server
-                .raft
-                .status
-                .update(&replica::Status { leader: raft::NodeId(7), ..replica::Status::default() });
+            server.raft.status.update(&raft_driver::Status {
+                leader: raft::NodeId(7),
+                ..raft_driver::Status::default()
+            });
             tokio::time::pause();
             let reason = reason(server, "").await;
             tokio::time::resume();
@@ -407,7 +407,7 @@ mod tests {
         assert_eq!(status(server, "/livez", "").await, 200);
         assert_eq!(status(server, "/readyz", "exclude=linearizable_read").await, 200);
         // The node loop may overwrite the status before the check reads it; then try again.
-        let learner = replica::Status { is_learner: true, ..replica::Status::default() };
+        let learner = raft_driver::Status { is_learner: true, ..raft_driver::Status::default() };
         let is_refused = async || {
             server.raft.status.update(&learner);
             status(server, "/readyz", "exclude=linearizable_read").await == 503

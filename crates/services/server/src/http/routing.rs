@@ -6,7 +6,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, Version, header};
 use axum::response::{IntoResponse as _, Response};
-use serving::{metrics_response, profile};
+use inbound::{metrics_response, profile};
 
 use super::discard_body::UnreadBody;
 use super::errors::{error, method_not_allowed, not_found, not_grpc, unavailable};

@@ -26,11 +26,11 @@ use std::net::Ipv6Addr;
 use std::task::Poll;
 use std::time::Duration;
 
-use memory::Budget;
-use serving::connection::{ConnectionOptions, serve_connection};
-use serving::{
+use inbound::connection::{ConnectionOptions, serve_connection};
+use inbound::{
     Admission, BoundSocket, Gate, ListenOptions, Ticket, bind_error, bind_tcp, tls_handshake,
 };
+use memory::Budget;
 use tls::{Acceptor, Socket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serving::{BoundSocket, ListenOptions, bind_error};
+use inbound::{BoundSocket, ListenOptions, bind_error};
 
 use super::{Listener, Security, bind_one};
 use crate::config::Url;

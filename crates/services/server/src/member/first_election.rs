@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft::NodeId;
-use replica::Input;
+use raft_driver::Input;
 
 use crate::state::Server;
 

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use serving::descriptors::Reserve;
+use inbound::descriptors::Reserve;
 use tls::{Acceptor, Socket};
 use tokio::sync::mpsc;
 

@@ -140,7 +140,7 @@ impl Member {
         };
         if has_no_peers {
             // There is no other member to wait for.
-            member.server.pipeline.node.send_all([replica::Input::Campaign.into()]);
+            member.server.pipeline.node.send_all([raft_driver::Input::Campaign.into()]);
         }
         Ok((member, watching))
     }
@@ -478,8 +478,8 @@ fn spawn_tasks(
 }
 
 /// Returns the shares of the memory limit that belong to the raft log.
-pub(super) fn log_limits(limits: &memory::Limits) -> replica::Limits {
-    replica::Limits {
+pub(super) fn log_limits(limits: &memory::Limits) -> raft_driver::Limits {
+    raft_driver::Limits {
         proposed_bytes: limits.proposed_bytes as u64,
         applying_bytes: limits.applying_bytes,
         spare_bytes: limits.log_spare_bytes,

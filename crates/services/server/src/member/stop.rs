@@ -114,7 +114,7 @@ impl Member {
             let status = &self.server.raft.status;
             while status.is_leader() || status.leader() == raft::NodeId::NONE {
                 // Repeated, because raft knows no active follower between a quorum check and the next heartbeat responses.
-                self.server.pipeline.node.send_all([replica::Input::YieldLeadership.into()]);
+                self.server.pipeline.node.send_all([raft_driver::Input::YieldLeadership.into()]);
                 tokio::select! {
                     _ = leadership.changed() => {}
                     () = tokio::time::sleep(self.server.config.heartbeat) => {}

@@ -385,7 +385,7 @@ async fn wal_without_acknowledged_entries_ends_the_member_with_advice() {
         term: raft::Term(9),
         body: raft::Body::Heartbeat { commit, context: bytes::Bytes::new() },
     };
-    member.server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
+    member.server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);
     let failure = tokio::time::timeout(PATIENCE, unconnected::failed(&mut member)).await.unwrap();
     let failure = failure.to_string();
     for part in [
@@ -661,7 +661,7 @@ async fn lease_renewal_waits_until_its_committed_grant_is_applied() {
     let server = unconnected::server(&member);
     // After this the node loop has no new status to report.
     server.raft.followers().await.unwrap();
-    server.raft.status.update(&replica::Status {
+    server.raft.status.update(&raft_driver::Status {
         role: raft::Role::Leader,
         leader: raft::NodeId(server.local.member_id),
         commit: server.raft.status.commit().next(),

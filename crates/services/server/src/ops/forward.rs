@@ -225,7 +225,7 @@ fn leader_urls(server: &Server) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use raft::{NodeId, Role};
-    use replica::Status as RaftState;
+    use raft_driver::Status as RaftState;
     use tokio::net::TcpListener;
     use tokio::time::{sleep, timeout};
 

@@ -58,7 +58,7 @@ pub(crate) enum Work {
     /// For the node loop itself.
     Node(Input<Waiter>),
     /// Asks for the replication progress of all members. The answer is empty unless this member leads.
-    Followers(oneshot::Sender<Vec<replica::Follower>>),
+    Followers(oneshot::Sender<Vec<raft_driver::Follower>>),
     /// End at once, without the last commit. After a failure, the apply stage may be waiting for the stage that failed.
     Abort,
 }
@@ -71,8 +71,8 @@ impl Work {
     }
 }
 
-impl From<replica::Input> for Work {
-    fn from(input: replica::Input) -> Self {
+impl From<raft_driver::Input> for Work {
+    fn from(input: raft_driver::Input) -> Self {
         Self::Node(Input::Replica(input))
     }
 }

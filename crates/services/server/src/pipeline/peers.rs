@@ -5,11 +5,11 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use inbound::descriptors::{self, Reserve};
 use machine::{Membership, PeerChange};
 use peer::{Delivery, Dialler, Host, MemberRow, PeerClient, Transport};
 use raft::{Message, NodeId};
-use replica::Input;
-use serving::descriptors::{self, Reserve};
+use raft_driver::Input;
 use tokio::sync::watch;
 
 use super::address_wait::AddressWait;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
 use std::time::{Duration, Instant};
 
 use raft::{LogIndex, NodeId, Role, Term};
-use replica::Status;
+use raft_driver::Status;
 use stages::Authority;
 use tokio::sync::watch;
 

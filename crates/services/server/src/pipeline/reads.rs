@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use locks::Mutex;
 use raft::LogIndex;
-use replica::Input;
+use raft_driver::Input;
 use stages::ReadIndex;
 use stages::read_index::{self, Ended};
 use tokio::runtime::Handle;

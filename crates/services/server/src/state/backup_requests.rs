@@ -1,6 +1,6 @@
 //! Passes an operator's request for a backup to the thread that takes backups.
 
-use archive::Manifest;
+use backup_format::Manifest;
 use locks::Mutex;
 use tokio::sync::{mpsc, oneshot};
 

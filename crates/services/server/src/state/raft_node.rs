@@ -8,7 +8,7 @@ use machine::{Answer, RequestError, Restriction, quota};
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
-use replica::Input;
+use raft_driver::Input;
 use stages::apply::Request;
 use tokio::sync::SemaphorePermit;
 
@@ -242,7 +242,7 @@ impl RaftNode {
             let leader = self.status.leader();
             let mut waiting = self.pipeline.waiters.register(request_id, data.clone());
             let (data, request) = (data.clone(), Arc::clone(&request));
-            let proposal = replica::Proposal { request_id, data, request };
+            let proposal = raft_driver::Proposal { request_id, data, request };
             let input = match leader_term {
                 Some(term) => Input::ProposeAsLeader(term, proposal),
                 None => Input::Propose(proposal),
@@ -344,7 +344,7 @@ impl RaftNode {
     }
 
     /// Returns the replication progress of all members. Empty unless this member leads.
-    pub(crate) async fn followers(&self) -> Result<Vec<replica::Follower>, Refusal> {
+    pub(crate) async fn followers(&self) -> Result<Vec<raft_driver::Follower>, Refusal> {
         let (reply, answer) = tokio::sync::oneshot::channel();
         self.pipeline.node.send_all([Work::Followers(reply)]);
         answer.await.map_err(|_| Refusal::Stopped)

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use archive::{RetentionRules, Time};
-use archive_store::Location;
 use backup::{Backups, Clock, Feed, Problem, Settings, Standing, Status};
+use backup_format::{RetentionRules, Time};
+use backup_store::Location;
 use proto::etcdserverpb::AlarmType;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
@@ -174,7 +174,7 @@ impl BackupThread {
         let feed = handles.feed.clone().unwrap_or_else(|| Arc::new(Feed::new(0)));
         let backups = Backups::new(settings.clone(), feed, Duration::ZERO);
         let options =
-            archive_store::Options { path_style: options.s3_path_style, ..config.store_options() };
+            backup_store::Options { path_style: options.s3_path_style, ..config.store_options() };
         let actions = Actions::new(handles, settings, (location, options, codec), files);
         let requests = handles.server.backup_requests.open();
         let (stop, stopped) = oneshot::channel();

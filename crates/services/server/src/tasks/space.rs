@@ -61,7 +61,7 @@ async fn react(server: Arc<Server>) {
             server.pipeline.node.send_all([Request::RaiseSpaceAlarm.into()]);
         } else if let Some(to) = handover.decide(&facts, election, epoch.elapsed()) {
             tracing::warn!(member_id = %NodeId(to), "transferring leadership, because the volume is nearly full");
-            server.pipeline.node.send_all([replica::Input::TransferLeader(NodeId(to)).into()]);
+            server.pipeline.node.send_all([raft_driver::Input::TransferLeader(NodeId(to)).into()]);
         } else if facts.must_clear_alarms() && clearing.is_empty() {
             clearing.spawn(clear_alarms(Arc::clone(&server), own.alarms));
         }

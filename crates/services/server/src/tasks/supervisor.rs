@@ -9,7 +9,7 @@ use automation::supervisor::{Action, Facts, Settings, Supervisor, Withheld};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{AlarmRequest, AlarmType};
 use raft::NodeId;
-use replica::Input;
+use raft_driver::Input;
 
 use crate::ops::membership::{self, MembershipError};
 use crate::ops::{alarms, peer_status};

@@ -8,7 +8,8 @@ use proptest::sample::Index;
 use server::fuzz::gateway_requests;
 
 fn seeds() -> Vec<(String, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/gateway_requests");
+    let folder =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus/gateway_requests");
     let files = std::fs::read_dir(folder).unwrap();
     let mut seeds: Vec<_> = files
         .map(|file| {

@@ -40,7 +40,7 @@ fn db_file_with_damaged_bytes_never_panics() {
 
 #[test]
 fn fuzz_corpus_is_replayed() {
-    let corpus = format!("{}/../../fuzz/corpus", env!("CARGO_MANIFEST_DIR"));
+    let corpus = format!("{}/../../../fuzz/corpus", env!("CARGO_MANIFEST_DIR"));
     for (name, body) in
         [("bolt_open", fuzz::bolt_open as fn(&[u8])), ("bolt_damage", fuzz::bolt_damage)]
     {

@@ -16,7 +16,7 @@ const TARGETS: [(&str, Target); 4] = [
 
 #[test]
 fn fuzz_corpus_breaks_no_invariant() {
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus");
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus");
     for (name, target) in TARGETS {
         let mut count = 0;
         for file in std::fs::read_dir(corpus.join(name)).unwrap() {

@@ -1,4 +1,4 @@
-//! Interface to [`replica`]: translates a node's inputs and the replica's effects. No other file of the simulator calls it.
+//! Interface to [`raft_driver`]: translates a node's inputs and the replica's effects. No other file of the simulator calls it.
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use raft::{
     Append, Applied, Body, ConfChange, ConfChangeV2, ConfState, Entry, EntryKind, HardState,
     LogIndex, Message, NodeId, Peer, Snapshot, Term, codec,
 };
-pub(super) use replica::Status;
-use replica::{Effect, Input, Proposal, Replica, Setup};
+pub(super) use raft_driver::Status;
+use raft_driver::{Effect, Input, Proposal, Replica, Setup};
 
 use crate::violation::{Violation, broken};
 

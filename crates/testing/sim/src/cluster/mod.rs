@@ -1,6 +1,6 @@
 //! Level L1 of the simulator: runs a raft group from a seed, in one thread and in virtual time.
 //!
-//! Each node is a real [`replica`] with a simulated disk and a state machine that only hashes the entries it gets. Nodes crash
+//! Each node is a real [`raft_driver`] with a simulated disk and a state machine that only hashes the entries it gets. Nodes crash
 //! and lose unsynced writes, pause, run at different speeds, lose and duplicate messages, are partitioned, join and leave.
 //! Meanwhile clients propose and read. After every step the invariants of raft are checked, over all nodes and the whole history.
 //! At the end all faults stop, and the group must recover.
@@ -18,7 +18,7 @@
 //! | `swarm` | random parameters of a run |
 //! | `world`, `env` | the event loop; time, future events and other shared state |
 //! | `node` | a node, and how it carries out the effects of its replica |
-//! | `member` | the interface to [`replica`] |
+//! | `member` | the interface to [`raft_driver`] |
 //! | `disk`, `net` | simulated disk and network |
 //! | `check` | the invariants |
 //! | `plant` | planted bugs that the checks must find |

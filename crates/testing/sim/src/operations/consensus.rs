@@ -6,7 +6,7 @@ use std::time::Duration;
 use automation::scrub::Comparison;
 use bytes::{Buf as _, Bytes};
 use raft::{Body, ConfChange, Entry, EntryKind, Message, NodeId, Role, Snapshot, SnapshotMetadata};
-use replica::{Effect, Input, Proposal};
+use raft_driver::{Effect, Input, Proposal};
 
 use super::store::{Command, Store};
 use super::world::{CLUSTER, Checked, World};

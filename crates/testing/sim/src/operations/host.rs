@@ -7,7 +7,7 @@ use automation::scrub::Comparison;
 use automation::supervisor::{self, Supervisor};
 use backend::Cause;
 use raft::{Append, Entry, HardState, NodeId, Snapshot};
-use replica::{Replica, Setup};
+use raft_driver::{Replica, Setup};
 
 use super::joining::Newcomer;
 use super::store::Store;
@@ -114,7 +114,7 @@ impl Host {
         };
         let mut replica = Replica::new(setup).expect("a volume is consistent");
         if volume.finding.is_some() {
-            replica.handle(replica::Input::Quarantine, &mut Vec::new());
+            replica.handle(raft_driver::Input::Quarantine, &mut Vec::new());
         }
         self.member = Some(Running {
             replica,

@@ -1,6 +1,6 @@
 //! Level L3 of the simulator: runs the automatic features through faults and an operator's mistakes.
 //!
-//! Each host runs the server's [`replica`] and [`automation`], and the operator follows [`diagnosis`]. The database and its checksums are
+//! Each host runs the server's [`raft_driver`] and [`automation`], and the operator follows [`diagnosis`]. The database and its checksums are
 //! a model, and requests between members take no time. A run is a series of episodes: a fault, often a second one, and then a recovery
 //! in which the operator does only what the product advises.
 //!

@@ -4,7 +4,7 @@ use automation::join;
 use automation::reconfigure::{self, Change, Goal, Identity, Step, View};
 use diagnosis::{Check, Facts, MemberInfo};
 use raft::NodeId;
-use replica::Input;
+use raft_driver::Input;
 
 use super::store::Command;
 use super::world::{CLUSTER, Checked, World};

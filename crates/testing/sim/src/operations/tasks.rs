@@ -7,7 +7,7 @@ use automation::{MemberStatus, PeerStatus, repair};
 use backend::Cause;
 use proto::etcdserverpb::{AlarmMember, AlarmType};
 use raft::NodeId;
-use replica::Input;
+use raft_driver::Input;
 
 use super::store::Command;
 use super::world::{Checked, ELECTION, World};

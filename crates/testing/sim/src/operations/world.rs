@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use machine::Member;
 use raft::{EntryId, HardState, LogIndex, Message, Term};
-use replica::Input;
+use raft_driver::Input;
 
 use super::episodes::{Disturbance, Fault};
 use super::host::{Host, Running, Volume};

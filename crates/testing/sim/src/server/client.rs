@@ -13,7 +13,7 @@ use proto::etcdserverpb::{
     LeaseRevokeRequest, PutRequest, RangeRequest, RequestHeader, RequestOp, TxnRequest, request_op,
 };
 use raft::{NodeId, Role};
-use replica::{Input, Proposal};
+use raft_driver::{Input, Proposal};
 
 use super::env::{Env, Event, Life, Step};
 use super::marks::Mark;

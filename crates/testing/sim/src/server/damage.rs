@@ -155,7 +155,7 @@ impl Live {
     fn step_healing(&mut self, env: &mut Env) {
         match heal::next_step(&self.wal_scrubber, LogIndex(self.machine().applied())) {
             Some(heal::Step::Propose) => self.push_raft_input(
-                replica::Input::Propose(proposal(env.name(), heal::filler())),
+                raft_driver::Input::Propose(proposal(env.name(), heal::filler())),
                 env,
             ),
             Some(heal::Step::SnapshotAbove(index)) => {
@@ -211,7 +211,7 @@ impl World {
         for leader in
             leaders.filter(|live| !live.is_quarantined() && live.backend.damage().is_none())
         {
-            leader.push_raft_input(replica::Input::Repair { to, keeps_log: true }, env);
+            leader.push_raft_input(raft_driver::Input::Repair { to, keeps_log: true }, env);
         }
         Ok(())
     }

@@ -136,7 +136,7 @@ impl World {
             if leader != Some(number) {
                 env.transferee = (number, env.now_us() + 2_000_000);
             }
-            live.push_raft_input(replica::Input::TransferLeader(NodeId(to)), env);
+            live.push_raft_input(raft_driver::Input::TransferLeader(NodeId(to)), env);
         }
     }
 

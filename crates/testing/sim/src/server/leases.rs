@@ -7,7 +7,7 @@ use lease::{LeaseId, RenewError, Renewal};
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest};
 use raft::{Role, Term};
-use replica::Input;
+use raft_driver::Input;
 use stages::Authority;
 
 use super::client::{Answer, Op, proposal};

@@ -9,7 +9,7 @@ use bootstrap::{Beginning, Dirs, Origin};
 use machine::{Machine, Version};
 use proto::walpb;
 use raft::Role;
-use replica::Status;
+use raft_driver::Status;
 use stages::apply::{Order, Output, Policy};
 use stages::commit::Job;
 use stages::log::{LogFiles, LogWork};
@@ -349,7 +349,7 @@ impl Node {
         live.wake_at(Actor::Stall, HEARTBEAT, env);
         if founded_alone {
             env.mark(Mark::StartedAlone);
-            live.push_raft_input(replica::Input::Campaign, env);
+            live.push_raft_input(raft_driver::Input::Campaign, env);
         } else {
             live.start_threads();
         }

@@ -8,7 +8,7 @@ use machine::{ConfChangeContext, Member, Membership, ids};
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::membershippb::ClusterVersionSetRequest;
 use raft::{ConfChange, ConfChangeKind, NodeId};
-use replica::Input;
+use raft_driver::Input;
 
 use super::client::proposal;
 use super::env::Event;

@@ -36,7 +36,7 @@ impl Live {
         Ok(())
     }
 
-    fn ask_round(&mut self, request: Option<replica::Input>, env: &mut Env) {
+    fn ask_round(&mut self, request: Option<raft_driver::Input>, env: &mut Env) {
         if let Some(request) = request {
             self.push_raft_input(request, env);
         }

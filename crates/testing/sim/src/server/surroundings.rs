@@ -179,7 +179,7 @@ impl Environment for Surroundings<'_> {
         self.seen.space = status.clone();
     }
 
-    fn batch_begins(&mut self, entries: &[replica::Committed]) {
+    fn batch_begins(&mut self, entries: &[raft_driver::Committed]) {
         for committed in entries {
             let now = self.env.now_us();
             let result = self.env.witness.applies(self.life.node, &committed.entry, now);

@@ -120,7 +120,7 @@ pub(super) struct Swarm {
     pub(super) fault_us: u64,
     pub(super) downtime_us: u64,
     pub(super) weights: Vec<u64>,
-    pub(super) log_limits: replica::Limits,
+    pub(super) log_limits: raft_driver::Limits,
     /// For thrifty replication. Simulated clients are slow, so most runs have a longer interval than a real member.
     pub(super) batch_interval: Duration,
     /// Bytes that wait for a commit, above which apply pauses.
@@ -147,8 +147,11 @@ const SECOND_US: u64 = 1_000_000;
 const MIX: [u64; 10] = [30, 6, 12, 12, 8, 4, 1, 3, 10, 1];
 
 /// Limits with which followers that lag get most entries from the WAL.
-const SHORT_LOG: replica::Limits =
-    replica::Limits { spare_bytes: 2_000, needed_bytes: 40_000, ..replica::Limits::DEFAULT };
+const SHORT_LOG: raft_driver::Limits = raft_driver::Limits {
+    spare_bytes: 2_000,
+    needed_bytes: 40_000,
+    ..raft_driver::Limits::DEFAULT
+};
 
 impl Swarm {
     /// Draws the parameters. Those that were added later have their own streams of random numbers, so that older seeds still
@@ -160,9 +163,9 @@ impl Swarm {
         let has_little_memory = Stream::new(seed, "memory").percent(25);
         let plenty = match Stream::new(seed, "log in memory").percent(40) {
             true => SHORT_LOG,
-            false => replica::Limits::DEFAULT,
+            false => raft_driver::Limits::DEFAULT,
         };
-        let little = replica::Limits { proposed_bytes: 1_000, applying_bytes: 1_000, ..plenty };
+        let little = raft_driver::Limits { proposed_bytes: 1_000, applying_bytes: 1_000, ..plenty };
         let pick = |rng: &mut Stream, from: &[u64]| rng.pick(from).unwrap_or(0);
         let size = |number: u64| usize::try_from(number).unwrap_or(1);
         let founders = pick(rng, &[1, 2, 3, 3, 3, 3, 3, 5]);
@@ -265,7 +268,7 @@ impl Swarm {
             think_us: 40_000,
             mix: MIX,
             weights: vec![0; Fault::ALL.len()],
-            log_limits: replica::Limits {
+            log_limits: raft_driver::Limits {
                 proposed_bytes: 64 * KIB,
                 applying_bytes: 4 * KIB,
                 spare_bytes: 32 * KIB,

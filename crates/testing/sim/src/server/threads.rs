@@ -17,7 +17,7 @@ use proto::etcdserverpb::InternalRaftRequest;
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::nested::Nested as _;
 use raft::{Append, Message, NodeId, Role};
-use replica::Status;
+use raft_driver::Status;
 use stages::apply::{Order, Output};
 use stages::commit::{AfterCommit, Job};
 use stages::log::{LogWork, take_responses};
@@ -101,7 +101,7 @@ impl Live {
             let to = message.to;
             // The transport notices some of the losses.
             if !env.send(self.id(), message) && env.workload.percent(20) {
-                self.push_raft_input(replica::Input::Unreachable(to), env);
+                self.push_raft_input(raft_driver::Input::Unreachable(to), env);
             }
         }
         Ok(())
@@ -111,7 +111,7 @@ impl Live {
         let work = match work {
             LogWork::Write(append) if env.plant == PlantedBug::AckBeforeFsync => {
                 let copy = copy_without_responses(&append);
-                self.push_raft_input(replica::Input::Persisted(append), env);
+                self.push_raft_input(raft_driver::Input::Persisted(append), env);
                 LogWork::Write(copy)
             }
             LogWork::Hold(_) if env.plant == PlantedBug::SegmentsNotHeld => return,
@@ -180,7 +180,7 @@ impl Live {
                 wal::snap::remove_orphan_dbs(&self.snap, snapshot.metadata.index.0)?;
             }
             if env.plant != PlantedBug::AckBeforeFsync {
-                self.node_in.push_back(Input::Replica(replica::Input::Persisted(append)));
+                self.node_in.push_back(Input::Replica(raft_driver::Input::Persisted(append)));
                 if self.node_awaits_log() {
                     self.due.now(Stage::Node);
                 }
@@ -197,7 +197,7 @@ impl Live {
             let mut around = Surroundings::new(self.life, self.local(env), &mut self.seen, env);
             let input = self.wal_reader.run(fetch, &mut around);
             around.end()?;
-            if matches!(&input, replica::Input::Fetched(_, entries) if !entries.is_empty()) {
+            if matches!(&input, raft_driver::Input::Fetched(_, entries) if !entries.is_empty()) {
                 env.mark(Mark::EntriesFromWal);
             }
             self.push_raft_input(input, env);
@@ -454,7 +454,7 @@ fn copy_without_responses(append: &Append) -> Append {
 }
 
 /// Changes the value of a put, for one member only.
-fn change_put(committed: &mut replica::Committed) {
+fn change_put(committed: &mut raft_driver::Committed) {
     let request = match &committed.request {
         Some(request) => Some(InternalRaftRequest::clone(request)),
         None => InternalRaftRequest::decode_nested(committed.entry.data.clone()).ok(),

@@ -14,7 +14,7 @@ use std::io;
 
 use backend::Download;
 use raft::{Body, Message, Term};
-use replica::Input;
+use raft_driver::Input;
 
 use super::env::{Env, Event, Life, Step};
 use super::marks::Mark;

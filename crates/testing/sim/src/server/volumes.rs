@@ -253,7 +253,7 @@ impl World {
             live.push_input(Input::Apply(stages::apply::Request::RaiseSpaceAlarm), env);
         } else if let Some(to) = live.handover.decide(&facts, election, now) {
             env.mark(Mark::ShortLeaderYielded);
-            live.push_raft_input(replica::Input::TransferLeader(NodeId(to)), env);
+            live.push_raft_input(raft_driver::Input::TransferLeader(NodeId(to)), env);
         } else if facts.must_clear_alarms() {
             for member in live.seen.space.alarms.clone() {
                 self.env.mark(Mark::SpaceAlarmCleared);

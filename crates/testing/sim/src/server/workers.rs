@@ -67,12 +67,12 @@ impl Live {
         }
     }
 
-    pub(super) fn push_raft_input(&mut self, input: replica::Input, env: &mut Env) {
+    pub(super) fn push_raft_input(&mut self, input: raft_driver::Input, env: &mut Env) {
         self.push_input(Input::Replica(input), env);
     }
 
     /// Sends a member's only proposal. Its thread runs the node loop, if that is idle.
-    pub(super) fn push_as_guest(&mut self, input: replica::Input, env: &mut Env) {
+    pub(super) fn push_as_guest(&mut self, input: raft_driver::Input, env: &mut Env) {
         let workers = self.workers.as_mut().filter(|workers| workers.is_parked);
         let Some(workers) = workers else { return self.push_raft_input(input, env) };
         if !workers.schedule.begin_guest_turn() {
@@ -86,7 +86,7 @@ impl Live {
 
     /// Delivers a message through a stream, which the poller watches.
     pub(super) fn push_message(&mut self, message: raft::Message, env: &mut Env) {
-        let input = replica::Input::Received(message);
+        let input = raft_driver::Input::Received(message);
         let Some(workers) = &mut self.workers else { return self.push_raft_input(input, env) };
         workers.is_readable = true;
         self.node_in.push_back(Input::Replica(input));

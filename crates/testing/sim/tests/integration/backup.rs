@@ -20,12 +20,12 @@ use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{
+use backend::schema::meta;
+use backup::{Action, Backups, Capture, Clock, Event, Feed, Peer, Settings, Standing, Survey, Tap};
+use backup_format::{
     Base, ChainId, HistoryIds, Manifest, MemberState, Name, Point, RetentionRules, Scope, StoreId,
     Stored, Time,
 };
-use backend::schema::meta;
-use backup::{Action, Backups, Capture, Clock, Event, Feed, Peer, Settings, Standing, Survey, Tap};
 use bytes::Bytes;
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{

@@ -9,7 +9,7 @@ use sim::fuzz::{self, UNCHECKED};
 const VERSIONS: u8 = 3;
 
 fn corpus() -> Vec<(String, Vec<u8>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/requests");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus/requests");
     let files = std::fs::read_dir(folder).unwrap();
     let mut seeds: Vec<_> = files
         .map(|file| {

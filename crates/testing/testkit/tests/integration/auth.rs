@@ -622,8 +622,9 @@ fn cve_2026_33413_every_rpc_checks_permissions() {
 fn permission_table_has_every_rpc() {
     let pool = prost_reflect::DescriptorPool::decode(rpc::API_DESCRIPTORS).unwrap();
     // The descriptors of these two services are not among those of etcd.
-    let operations =
-        include_str!("../../../rpc/proto/retcd/operations.proto").split("  rpc ").skip(1);
+    let operations = include_str!("../../../../network/rpc/proto/retcd/operations.proto")
+        .split("  rpc ")
+        .skip(1);
     let operations =
         operations.map(|rest| format!("retcd.v1.Operations/{}", rest.split('(').next().unwrap()));
     let health = ["Check", "List", "Watch"].map(|name| format!("grpc.health.v1.Health/{name}"));

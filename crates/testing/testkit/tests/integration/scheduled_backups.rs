@@ -485,7 +485,8 @@ fn emptied_store_is_reported_until_the_operator_accepts_it() {
 #[test]
 fn revert_reaches_an_idle_time_in_an_encrypted_log() {
     let site = Site::new();
-    let keys = Path::new(env!("CARGO_MANIFEST_DIR")).join("../archive/testdata/format-2.key");
+    let keys = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../backups/backup-format/testdata/format-2.key");
     let text = fs::read_to_string(&keys).unwrap();
     let recipient = format!(
         "--backup-recipient={}",
@@ -541,8 +542,10 @@ fn facts_requests_do_not_deadlock_with_the_backup_task() {
 
 #[test]
 fn golden_archive_of_format_2_is_restored() {
-    let (site, folder) =
-        (Site::new(), concat!(env!("CARGO_MANIFEST_DIR"), "/../archive/testdata/format-2"));
+    let (site, folder) = (
+        Site::new(),
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../backups/backup-format/testdata/format-2"),
+    );
     let restored = site.restore(&format!("{folder} --identity {folder}.key"), &site.ours.etcd);
     assert_eq!(site.etcdctl(&restored, "get a z"), "a\n1\nb\n2\n");
 }

@@ -4,7 +4,7 @@
 //! - etcd-io/raft's own files (28 interaction, 4 quorum, 9 configuration change; 743 cases), unchanged. They are another
 //!   project's data and are read in place: from `RETCD_RAFT_TESTDATA`, or from `shared/raft-testdata` beside the
 //!   checkout. Without them the test is skipped (`testenv::skip`).
-//! - our own, in `crates/raft/testdata`: cases that those files do not cover, and deliberate differences of the
+//! - our own, in `crates/consensus/raft/testdata`: cases that those files do not cover, and deliberate differences of the
 //!   core. `RETCD_UPDATE_GOLDEN=1` rewrites them; review the difference.
 
 mod confchange;

@@ -4,7 +4,7 @@ use backend::schema::meta;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{AuthUserDeleteRequest, PutRequest, RangeRequest};
 use raft::{ConfState, LogIndex, Message, NodeId, Snapshot, SnapshotMetadata, Term};
-use replica::Input;
+use raft_driver::Input;
 use rpc::etcdserverpb::auth_client::AuthClient;
 use rpc::etcdserverpb::kv_client::KvClient;
 use tonic::Code;

@@ -35,7 +35,7 @@ const ANN: u8 = 2;
 const UNKNOWN_MEMBER: u8 = 3;
 
 fn folder() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/rpc_requests")
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus/rpc_requests")
 }
 
 fn corpus() -> Vec<(String, Vec<u8>)> {

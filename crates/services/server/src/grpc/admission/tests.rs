@@ -139,7 +139,7 @@ async fn require_leader_ends_open_streams_with_the_errors_of_etcd() {
     assert_eq!(pages.message().await.unwrap().unwrap().range_response.unwrap().kvs.len(), 10);
 
     // The node loop does not overwrite this status until it has something else to report.
-    server.raft.status.update(&replica::Status {
+    server.raft.status.update(&raft_driver::Status {
         term: server.raft.status.term(),
         leader: raft::NodeId::NONE,
         role: raft::Role::Follower,

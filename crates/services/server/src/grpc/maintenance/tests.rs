@@ -172,7 +172,7 @@ async fn learner_serves_snapshots_and_no_other_maintenance() {
     // After this the node loop has no new status to report.
     server.raft.commit().await.unwrap();
     server.raft.followers().await.unwrap();
-    server.raft.status.update(&replica::Status { is_learner: true, ..Default::default() });
+    server.raft.status.update(&raft_driver::Status { is_learner: true, ..Default::default() });
 
     let mut client = MaintenanceClient::new(routes);
     let mut chunks = client.snapshot(SnapshotRequest {}).await.unwrap().into_inner();

@@ -65,7 +65,7 @@ async fn start_learner(dir: &std::path::Path) -> (Member, Services) {
     raft.status.wait_applied(raft::LogIndex(2)).await;
     // After this the node loop has no new status to report.
     raft.followers().await.unwrap();
-    raft.status.update(&replica::Status { is_learner: true, ..Default::default() });
+    raft.status.update(&raft_driver::Status { is_learner: true, ..Default::default() });
     (member, router.services().unwrap().clone())
 }
 

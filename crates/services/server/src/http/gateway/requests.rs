@@ -10,9 +10,9 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, BodyDataStream};
 use bytes::{Bytes, BytesMut};
+use inbound::connection::NoRequestMemory;
 use memory::Pool;
 use prost_reflect::MessageDescriptor;
-use serving::connection::NoRequestMemory;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio_stream::{Stream, StreamExt as _};

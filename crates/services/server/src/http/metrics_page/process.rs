@@ -31,12 +31,12 @@ pub(super) const PROCESS: &[Metric] = &[
         out.optional(s.process.descriptors_max)
     }),
     gauge("retcd_reserved_fds", "File descriptors that client connections cannot use.", |_| {
-        serving::descriptors::reserved() as f64
+        inbound::descriptors::reserved() as f64
     }),
     counter(
         "retcd_connections_refused_total",
         "Connections that were refused or closed for lack of file descriptors.",
-        |_| serving::refused(),
+        |_| inbound::refused(),
     ),
     family(Gauge, "os_fd_used", &[], "The same as process_open_fds.", |s, out| {
         out.optional(s.process.descriptors)

@@ -286,7 +286,11 @@ mod tests {
         let elect = async {
             loop {
                 let role = Role::Follower;
-                server.raft.status.update(&replica::Status { leader, role, ..Default::default() });
+                server.raft.status.update(&raft_driver::Status {
+                    leader,
+                    role,
+                    ..Default::default()
+                });
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };

@@ -32,7 +32,7 @@ fn peer_port_answers_after_any_request() {
         let (member, _) = unconnected::start(unconnected::config(data_dir.path())).await;
         (unconnected::peer_routes(&member), member)
     });
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../fuzz/corpus/peer_requests");
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../fuzz/corpus/peer_requests");
     let mut seeds: Vec<_> =
         std::fs::read_dir(corpus).unwrap().map(|file| file.unwrap().path()).collect();
     seeds.sort();

@@ -4,8 +4,8 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
+use inbound::connection::NoRequestMemory;
 use memory::Pool;
-use serving::connection::NoRequestMemory;
 
 use super::Failure;
 

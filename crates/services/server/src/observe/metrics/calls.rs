@@ -215,7 +215,7 @@ impl Calls {
     }
 
     fn count_client(&self, headers: &HeaderMap, is_stream: bool) {
-        let version = serving::find_header(headers, CLIENT_API_VERSION)
+        let version = inbound::find_header(headers, CLIENT_API_VERSION)
             .and_then(|value| std::str::from_utf8(value.as_bytes()).ok())
             .filter(|version| !version.is_empty() && version.len() <= VERSION_BYTES_MAX)
             .unwrap_or(UNKNOWN_VERSION);

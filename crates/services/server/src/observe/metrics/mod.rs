@@ -11,7 +11,7 @@
 //!   recorded: the page reads them.
 //! - The crates below know nothing about metrics: they return results and plain numbers.
 //! - Names, types, labels and buckets are etcd's, because dashboards and alerts depend on them
-//!   (`crates/testkit/tests/integration/metrics.rs` compares them with those of a real etcd). The help texts are our own.
+//!   (`crates/testing/testkit/tests/integration/metrics.rs` compares them with those of a real etcd). The help texts are our own.
 //!
 //! Why not the `prometheus` crates: `prometheus-client` only writes OpenMetrics, which adds `_total` to counters that do not
 //! have it in etcd, and removes it from gauges that do. `prometheus` formats the bounds of buckets differently from Go

@@ -95,7 +95,7 @@ fn volumes(config: &Config, volumes: &stages::Volumes) -> Vec<Volume> {
 }
 
 fn descriptors() -> Option<Descriptors> {
-    let limit = serving::descriptors::limit().saturating_sub(serving::descriptors::reserved());
+    let limit = inbound::descriptors::limit().saturating_sub(inbound::descriptors::reserved());
     Some(Descriptors { open: metrics::open_descriptors().ok()?, limit: limit as u64 })
 }
 

@@ -44,7 +44,7 @@ async fn start_as_leader(dir: &std::path::Path) -> crate::member::Member {
 fn set_role(server: &Server, role: raft::Role) {
     let leader = raft::NodeId(if role == raft::Role::Leader { server.local.member_id } else { 7 });
     let status =
-        replica::Status { role, leader, commit: raft::LogIndex(100), ..Default::default() };
+        raft_driver::Status { role, leader, commit: raft::LogIndex(100), ..Default::default() };
     server.raft.status.update(&status);
 }
 
@@ -67,7 +67,7 @@ async fn lease_is_renewed_although_apply_waits_for_the_disk() {
     let grant = Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 100 });
     server.raft.propose(grant.into()).await.unwrap();
     server.raft.followers().await.unwrap();
-    let status = replica::Status {
+    let status = raft_driver::Status {
         role: raft::Role::Leader,
         leader: raft::NodeId(server.local.member_id),
         commit: raft::LogIndex(100),

@@ -98,7 +98,7 @@ const READY_PERCENT: u64 = 90;
 
 /// Checks whether a learner has caught up with the leader.
 pub(super) fn check_caught_up(
-    followers: &[replica::Follower],
+    followers: &[raft_driver::Follower],
     id: u64,
     own: u64,
 ) -> Result<(), MembershipError> {

@@ -79,7 +79,7 @@ fn member_remove_is_refused_for_the_last_and_for_a_needed_member() {
 
 #[test]
 fn member_promote_needs_90_percent_of_the_leaders_log() {
-    let follower = |id, index, is_learner| replica::Follower {
+    let follower = |id, index, is_learner| raft_driver::Follower {
         id: NodeId(id),
         match_index: LogIndex(index),
         is_learner,
@@ -120,7 +120,7 @@ async fn member_promote_waits_until_the_leader_has_applied_the_new_learner() {
     // After this the node loop has no new status to report.
     server.raft.followers().await.unwrap();
     let (leader, commit) = (NodeId(server.local.member_id), server.raft.status.commit().next());
-    let status = replica::Status { role: Role::Leader, leader, commit, ..Default::default() };
+    let status = raft_driver::Status { role: Role::Leader, leader, commit, ..Default::default() };
     server.raft.status.update(&status);
     let add = async {
         let peer_urls = vec![format!("unix://{}", dir.path().join("learner").display())];
@@ -170,7 +170,7 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
     let from = NodeId(ids.into_iter().find(|id| *id != to.0).unwrap());
     let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
     let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
-    server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
+    server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);
 
     assert_eq!(promote(server, 5, None).await, Err(MembershipError::LearnerNotReady));
     member.stop().await;
@@ -254,7 +254,7 @@ async fn follow(server: &Server, leader: NodeId) {
     let to = NodeId(server.local.member_id);
     let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
     let heartbeat = raft::Message { to, from: leader, term: raft::Term(9), body };
-    server.pipeline.node.send_all([replica::Input::Received(heartbeat).into()]);
+    server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);
     let status = &server.raft.status;
     status.leadership().wait_for(|_| status.leader() == leader).await.unwrap();
 }

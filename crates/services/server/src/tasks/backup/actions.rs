@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use archive::{Base, MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
-use archive_store::{Codec, Location, Options, Store};
 use automation::PeerStatus;
 use backup::{Action, Capture, Event, Peer, Settings, Spool, SpoolError, Survey};
+use backup_format::{Base, MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
+use backup_store::{Codec, Location, Options, Store};
 use stages::defrag::DefragPolicy;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
@@ -61,7 +61,7 @@ impl Actions {
     pub(super) async fn run(self: Arc<Self>, action: Action) -> Event {
         let text = |error: Error| match error
             .downcast_ref()
-            .is_some_and(archive_store::Error::is_full)
+            .is_some_and(backup_store::Error::is_full)
         {
             true => format!(
                 "{error}; enlarge the store; a lower --backup-retention also frees space, but the oldest states can then no longer be restored"

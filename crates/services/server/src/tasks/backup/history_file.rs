@@ -8,8 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use archive::{HistoryIds, MemberState};
 use backend::OwnFile::{self, BackupHistory, BackupState};
+use backup_format::{HistoryIds, MemberState};
 use locks::Mutex;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;

@@ -2,8 +2,8 @@
 //!
 //! Every second, a run restores three targets and reads the members' metrics. `SIM_BACKUP_SEEDS` sets the number of runs.
 
-use archive::{TIME_ERROR_MAX, Target};
 use backup::Problem;
+use backup_format::{TIME_ERROR_MAX, Target};
 
 use super::tests::seconds;
 use super::*;
@@ -114,8 +114,9 @@ impl World {
     fn check_metric(&self, damaged_at: Option<Duration>) {
         let now = self.now.time();
         let is_fresh = |time: Time| now.since(time) <= 2 * INTERVAL && !time.is_future(now);
-        let is_good =
-            |chain: &archive::Chain| self.taken.get(&chain.id()).copied().is_some_and(is_fresh);
+        let is_good = |chain: &backup_format::Chain| {
+            self.taken.get(&chain.id()).copied().is_some_and(is_fresh)
+        };
         if self.store.catalog().chains.iter().any(is_good) {
             return;
         }

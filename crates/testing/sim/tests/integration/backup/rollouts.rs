@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use archive::{Chain, Target};
 use backup::Problem;
+use backup_format::{Chain, Target};
 
 use super::tests::seconds;
 use super::*;
@@ -193,7 +193,7 @@ fn log_has_a_gap_only_if_no_member_has_the_entries() {
         assert_eq!((world.store.catalog().gaps().len(), world.copies.len()), (gaps, 2));
         assert!(!world.has_problem(Problem::Gap), "the log may still arrive");
         world.write_percent = 0;
-        world.run_for(2 * archive::LOG_UPLOAD_GRACE);
+        world.run_for(2 * backup_format::LOG_UPLOAD_GRACE);
         assert_eq!(world.has_problem(Problem::Gap), gaps > 0);
     }
 }
@@ -207,7 +207,7 @@ fn full_backup_follows_if_the_entries_do_not_fit_or_are_of_another_history() {
             world.store.put(
                 Name::Request(
                     base.chain,
-                    archive::RequestMark { id: u64::MAX, ..base.request.unwrap() },
+                    backup_format::RequestMark { id: u64::MAX, ..base.request.unwrap() },
                 ),
                 Bytes::new(),
             );

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use archive::{
+use backup_format::{
     Catalog, Chain, ChainId, Damage, EntryDecoder, Manifest, Name, Object, Plan, Point, Scope,
     Segment, Target, Time,
 };
@@ -170,8 +170,7 @@ fn compare(machine: &Machine, state: &Model) {
     let request = RangeRequest { key: all.clone(), range_end: all, ..RangeRequest::default() };
     let pairs = reader.range(&request).unwrap().into_response().unwrap().kvs;
     assert!(pairs.iter().eq(state.pairs()), "pairs at index {index}");
-    let mut leases: Vec<i64> =
-        machine.lessor().lock().unwrap().leases().iter().map(|id| id.0).collect();
+    let mut leases: Vec<i64> = machine.lessor().lock().leases().iter().map(|id| id.0).collect();
     leases.sort_unstable();
     assert!(leases.iter().eq(state.leases().keys()), "leases at index {index}");
     // The hash covers the history. At a compact revision it is the stored one from before that compaction.

@@ -251,7 +251,7 @@ fn emptied_cluster_that_overtakes_the_old_one_before_its_first_backup_keeps_the_
         let mut good = World::new(1, |_| ());
         good.run_for(seconds(10));
         let objects = good.store.objects.clone();
-        let old = good.store.catalog().chains.iter().map(archive::Chain::end).max().unwrap();
+        let old = good.store.catalog().chains.iter().map(backup_format::Chain::end).max().unwrap();
         let mut emptied = World::new(2, |_| ());
         (emptied.store, emptied.now, emptied.write_percent) = (good.store, good.now, 0);
         emptied.run_for(time_seen_empty);
