@@ -315,14 +315,21 @@ impl Growth {
         let pending_bytes = now.growth_bytes(uncommitted_bytes);
         let lacks_room =
             now.db_room_bytes() < now.reserve_bytes() + now.snapshot_file_bytes + pending_bytes;
+        // A few more pages are no danger to the recovery.
+        let tolerated_bytes = now.proposed_bytes_max();
         if lacks_room && now.db_bytes > before.db_bytes {
             // Each end of the alarm may cost a commit, so each needs more free pages than the last.
-            let extra_bytes = (2 * self.taken_bytes).min(before.live_bytes / 2);
-            self.fitting_bytes.get_or_insert(before.live_bytes - extra_bytes);
+            let extra_bytes =
+                (2 * self.taken_bytes.saturating_sub(tolerated_bytes)).min(before.live_bytes / 2);
             self.taken_bytes += now.db_bytes - before.db_bytes;
+            if self.taken_bytes > tolerated_bytes {
+                self.fitting_bytes.get_or_insert(before.live_bytes - extra_bytes);
+            }
         }
         self.fitting_bytes.take_if(|bytes| now.live_bytes <= *bytes);
-        self.has_taken_reserve() || (lacks_room && pending_bytes > 0) || now.is_wal_ending()
+        self.has_taken_reserve()
+            || (lacks_room && pending_bytes > tolerated_bytes)
+            || now.is_wal_ending()
     }
 }
 
@@ -582,15 +589,16 @@ mod tests {
 
     #[test]
     fn growth_into_the_reserve_needs_the_alarm_until_the_data_shrinks() {
-        let later = [[33, 901, 0], [31, 903, 0], [31, 903, 1], [31, 903, 2], [31, 903, 0]];
-        assert_eq!(alarms(64, [34, 900, 0], later), [false, true, true, false, false]);
+        let later =
+            [[33, 901, 0], [31, 903, 0], [29, 905, 0], [29, 905, 1], [29, 905, 2], [29, 905, 0]];
+        assert_eq!(alarms(64, [34, 900, 0], later), [false, false, true, true, false, false]);
         // Free pages that the values cannot use.
-        assert_eq!(alarms(0, [50, 900, 400], [[49, 901, 400]]), [true]);
+        assert_eq!(alarms(0, [50, 900, 400], [[48, 902, 400]]), [true]);
     }
 
     #[test]
     fn repeated_growth_needs_ever_more_free_pages() {
-        let later = [[49, 901, 0], [49, 901, 1], [48, 902, 1], [48, 902, 3], [48, 902, 4]];
+        let later = [[47, 903, 0], [47, 903, 3], [46, 904, 3], [46, 904, 7], [46, 904, 8]];
         assert_eq!(alarms(0, [50, 900, 0], later), [true, false, true, true, false]);
     }
 

@@ -157,9 +157,9 @@ impl Transport {
                     count,
                     local_member_cluster_id = format!("{:x}", identity.cluster_id),
                     remote_peer_cluster_id = theirs,
-                    advice = "If these members were just restored, one has another point or token, or its earlier data. Stop the one that has \
-                              served no writes that you need, move its data aside, and restore it again with the flags that the others \
-                              printed. Otherwise check --initial-cluster and the peer URLs",
+                    advice = "If you are restoring the cluster, first stop and restore the members that still have their earlier data. If both \
+                              are restored, one has another point or token: stop the one that has served no writes that you need, move its data \
+                              aside, and restore it again with the flags that the others printed. Otherwise check --initial-cluster and the peer URLs",
                     "request cluster ID mismatch"
                 );
             }

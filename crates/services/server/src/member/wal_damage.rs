@@ -47,7 +47,8 @@ fn advice(config: &Config) -> Result<String, StartError> {
     });
     let (name, urls, data) = (shell_quote(&config.name), shell_quote(&urls), shell_quote(&data));
     Ok(format!(
-        "Check the disk. If the other members have a quorum, move this member's data and WAL away, and run `etcdctl member replace {id} \
+        "If this member was just restored, restore it again. Otherwise check the disk. \
+         If the other members have a quorum, move this member's data and WAL away, and run `etcdctl member replace {id} \
          {name} --peer-urls {urls}` against them; --auto-join does that by itself. If it is the only member, or a majority is damaged, \
          stop all members and run `etcdutl recover {data}{} --data-dir NEW_DIRECTORY --name {name} --initial-advertise-peer-urls {urls}`, \
          with the other members' directories as further arguments",

@@ -201,9 +201,8 @@ mod tests {
         let (member, _) = unconnected::start_on_disk(unconnected::config(dir.path()), &disk).await;
         let server = unconnected::server(&member);
         let large =
-            PutRequest { key: "k".into(), value: vec![1; 100_000].into(), ..PutRequest::default() };
-        // The growth of the first commit may have raised the alarm already.
-        let _ = server.raft.propose(Op::Put(large).into()).await;
+            PutRequest { key: "k".into(), value: vec![1; 400_000].into(), ..PutRequest::default() };
+        server.raft.propose(Op::Put(large).into()).await.unwrap();
         wait_for_alarms(server, 1).await;
         let put = || Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() }).into();
         let refusal = server.raft.propose(put()).await.unwrap_err();

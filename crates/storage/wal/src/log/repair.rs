@@ -52,16 +52,21 @@ impl Unrepaired {
                 format!("zeros follow the last record, and more data follows at offset {at}")
             }),
         };
+        let len_bytes =
+            current.file.len_bytes().map_err(Error::read(&current.path, "read length"))?;
         let repair = match what {
             Some(what) => {
                 let copy = Some(copy_segment(dir, current, *offset)?);
+                // A tail of zeros keeps its space, which another process could otherwise take.
+                let truncated = current.file.set_len(*offset);
+                truncated.map_err(Error::io(&current.path, "truncate after the last record"))?;
                 Some(Repair { file: current.path.clone(), offset: *offset, what, copy })
             }
             None => None,
         };
         let wanted_bytes =
             if wal.preallocator.has_plenty() { wal.options.segment_bytes } else { 0 };
-        let reserved_bytes = clear_tail(current, *offset, wanted_bytes)?;
+        let reserved_bytes = reserve(current, *offset, len_bytes.max(wanted_bytes))?;
         current.file.sync_data().map_err(Error::io(&current.path, "sync"))?;
         dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))?;
         wal.reserved_bytes = reserved_bytes;
@@ -113,17 +118,8 @@ fn write_copy(dir: &Arc<dyn Dir>, from: &Segment, name: &str, start: u64) -> Res
     dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))
 }
 
-/// Zeroes everything after the last record, which may be part of a batch, so that it cannot be mistaken for records later. Reserves
-/// the old length again, or `wanted_bytes` if that is more. Returns the reserved length.
-fn clear_tail(segment: &Segment, end: u64, wanted_bytes: u64) -> Result<u64, Error> {
-    let len_bytes = segment.file.len_bytes().map_err(Error::read(&segment.path, "read length"))?;
-    if len_bytes > end {
-        segment
-            .file
-            .set_len(end)
-            .map_err(Error::io(&segment.path, "truncate after the last record"))?;
-    }
-    let len_bytes = len_bytes.max(wanted_bytes);
+/// Reserves `len_bytes` for a segment whose records end at `end`. Returns the reserved length.
+fn reserve(segment: &Segment, end: u64, len_bytes: u64) -> Result<u64, Error> {
     let reserved = match segment.file.allocate(len_bytes) {
         // Without a reservation appends only take longer. A full disk must not prevent a member from starting.
         Err(error) if vfs::is_volume_full(&error) => segment.file.set_len(end).map(|()| end),

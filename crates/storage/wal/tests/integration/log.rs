@@ -359,6 +359,16 @@ fn wal_reserves_space_until_the_volume_is_full_and_goes_on_when_space_returns() 
 }
 
 #[test]
+fn restart_on_a_full_volume_keeps_the_space_of_the_current_segment() {
+    let (disk, options) = (SimDisk::new(), Options { segment_bytes: 1 << 16 });
+    drop(Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap());
+    // Freed space is lost.
+    disk.set_capacity(Some(0));
+    let (log, _) = Wal::open(&disk.dir(), "wal", &walpb::Snapshot::default(), &options).unwrap();
+    assert!(log.unused_bytes() > 60_000);
+}
+
+#[test]
 fn wal_on_a_volume_that_stays_full_goes_on_in_its_next_segment() {
     let disk = SimDisk::new();
     let options = Options { segment_bytes: 1 << 16 };
