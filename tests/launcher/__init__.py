@@ -137,7 +137,7 @@ class Launcher:
     def reserve_address(self) -> str:
         """Returns `127.0.0.1:PORT`. The address refuses connections until a server listens on it.
 
-        The reservation is a bound socket with SO_REUSEADDR that never listens, as in `crates/testing/testenv/src/port.rs`. Linux does not assign
+        The reservation is a bound socket with SO_REUSEADDR that never listens, as in `testenv/src/port.rs`. Linux does not assign
         its port to another socket, but a listener with SO_REUSEADDR can bind it by number.
         """
         reservation = self._cleanup.enter_context(socket.socket())

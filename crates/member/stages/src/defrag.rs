@@ -112,7 +112,9 @@ impl<W> Step<W> {
                     tracing::warn!(%error, "failed to truncate an unused database file; closing it");
                     true
                 });
-                (None, (!is_done).then_some(file))
+                let rest = (!is_done).then_some(file);
+                volumes.regrow_next_segment();
+                (None, rest)
             }
         };
         Stepped { run, retired, took: env.now().saturating_sub(begin) }

@@ -41,6 +41,9 @@ const REWRITE_BYTES_MAX: u64 = 8_000_000;
 /// Time after which a write that has found no space is tried again.
 pub const RETRY: Duration = Duration::from_millis(200);
 
+/// Free space for markers and state files, which do not ask for room.
+const SMALL_FILES_BYTES: u64 = 16 << 10;
+
 /// Longest time for which a copy of the database waits for the purge of old WAL segments.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -207,7 +210,12 @@ impl Volumes {
                 space.db_free_with(space.next_bytes).saturating_sub(self.wal.step_bytes());
             match job.try_run(above_floor.min(space.db_free_bytes), now)? {
                 Err(refused) if self.shrink_next_segment(&space, release_bytes) => job = refused,
-                attempt => return Ok(attempt),
+                attempt => {
+                    if release_bytes > increment_bytes(space.segment_bytes) {
+                        self.regrow_next_segment();
+                    }
+                    return Ok(attempt);
+                }
             }
             release_bytes = release_bytes.saturating_mul(2);
         }
@@ -250,7 +258,20 @@ impl Volumes {
             // This is the recovery for which the floor is kept.
             Ok(true)
         } else {
-            Err(no_space_for_copy(rest_bytes.saturating_sub(space.db_free_bytes)))
+            Err(no_space_for_copy(
+                rest_bytes.saturating_sub(space.db_free_with(space.next_bytes)).max(1),
+            ))
+        }
+    }
+
+    /// Gives free space back to a next WAL segment that has shrunk, before another process takes it. Leaves room for small files.
+    pub(crate) fn regrow_next_segment(&self) {
+        let space = self.space();
+        let bytes = space.wal_free_bytes.saturating_sub(SMALL_FILES_BYTES);
+        if space.next_bytes < space.segment_bytes
+            && let Err(error) = self.wal.regrow(bytes)
+        {
+            tracing::warn!(%error, "failed to grow the reserved WAL segment");
         }
     }
 
@@ -342,7 +363,7 @@ pub struct Space {
     /// Free space of the WAL's volume.
     pub wal_free_bytes: u64,
     /// The space that the WAL has reserved for its next segment.
-    next_bytes: u64,
+    pub next_bytes: u64,
     /// Segments that the WAL could purge, now or after a raft snapshot.
     old_segments: u64,
     /// Segments that no raft snapshot covers, including the current one.

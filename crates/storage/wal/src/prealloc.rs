@@ -162,6 +162,20 @@ impl Preallocator {
         truncated.map(|()| true).map_err(Error::io(self.path(&next.name), "truncate"))
     }
 
+    /// Takes back up to `bytes` of the space that [`Preallocator::shrink`] has freed. A full volume is no error.
+    pub fn regrow(&self, bytes: u64) -> Result<(), Error> {
+        let mut slot = self.slot.lock();
+        let Some(next) = &mut slot.ready else { return Ok(()) };
+        let len_bytes = next.len_bytes.saturating_add(bytes).min(self.segment_bytes);
+        let result = match next.file.allocate(len_bytes) {
+            // The file system may have kept a part.
+            Err(error) if vfs::is_volume_full(&error) => next.file.set_len(next.len_bytes),
+            allocated => allocated.map(|()| next.len_bytes = len_bytes),
+        };
+        self.next_bytes.store(next.len_bytes, Ordering::Relaxed);
+        result.map_err(Error::io(self.path(&next.name), "reserve the next segment"))
+    }
+
     fn remove(&self, slot: &mut Slot) -> Result<bool, Error> {
         let Some(name) = slot.ready.take().map(|reserved| reserved.name) else { return Ok(false) };
         // The other name may still wait for its rename.

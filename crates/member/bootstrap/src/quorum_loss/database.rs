@@ -73,6 +73,9 @@ impl Databases {
                     found.problems.push(format!("the database {} is missing", path.display()));
                     continue;
                 }
+                Err(source) if !vfs::is_unreadable(&source) => {
+                    return Err(RecoverError::Unreadable { path, source });
+                }
                 Err(error) => Err(error.to_string()),
                 Ok(_) => Database::open(snap, name).map_err(|error| error.to_string()),
             };

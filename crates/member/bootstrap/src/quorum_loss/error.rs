@@ -19,6 +19,16 @@ pub enum RecoverError {
         /// The file or directory.
         path: PathBuf,
     },
+    /// The same after a read error that proves no damage.
+    #[error(
+        "{path}: {source}. Try again. If the error lasts, copy the readable files to another disk, and pass that directory"
+    )]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// The error.
+        source: std::io::Error,
+    },
     /// A directory has no file of a member.
     #[error(
         "{path} has neither a database (member/snap/db) nor a WAL (member/wal): pass the directory that was the member's \

@@ -75,7 +75,7 @@ fn disk_space(
         Some(member),
         format!("the disk of {} is {state}", member.label()),
         format!(
-            "the volume of {path} has {} of free space, and should have {needed}",
+            "the volume of {path} has {} of free space, and its reserve needs {needed}",
             format_bytes(*free_bytes)
         ),
         (

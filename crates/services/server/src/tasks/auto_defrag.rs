@@ -56,9 +56,9 @@ impl AutoDefrag {
         let due = self.planner.observe(&sample, self.epoch.elapsed()).filter(|_| may_start);
         server.jobs.send_modify(|jobs| jobs.wants_defrag = due.is_some());
         let Some(due) = due else { return };
-        // Only an operator may fill the volume to find out whether the copy is smaller than that.
+        // Only an operator may try a copy that fills the volume. Another process could then take the old file's free pages.
         let space = server.storage.volumes.space();
-        if let Err(error) = space.check_copy(space.live_bytes) {
+        if let Err(error) = space.check_copy(space.live_bytes + space.next_bytes) {
             let retry_in = format_duration(self.planner.failed(self.epoch.elapsed()));
             server.metrics.committing.defrag_failures.count();
             return tracing::warn!(%error, retry_in, "automatic defragmentation will be retried");

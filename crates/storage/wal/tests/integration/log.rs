@@ -359,6 +359,20 @@ fn wal_reserves_space_until_the_volume_is_full_and_goes_on_when_space_returns() 
 }
 
 #[test]
+fn next_segment_takes_back_only_the_space_that_is_free() {
+    let (disk, options) = (SimDisk::new(), Options { segment_bytes: 64_000 });
+    let log = Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap();
+    let next = log.preallocator();
+    next.run().unwrap();
+    assert!(next.shrink(30_000).unwrap());
+    for (free_bytes, expected) in [(0, 34_000), (50_000, 54_000), (50_000, 64_000)] {
+        disk.set_capacity(Some(disk.used_bytes() + free_bytes));
+        next.regrow(20_000).unwrap();
+        assert_eq!(next.next_bytes(), expected);
+    }
+}
+
+#[test]
 fn restart_on_a_full_volume_keeps_the_space_of_the_current_segment() {
     let (disk, options) = (SimDisk::new(), Options { segment_bytes: 1 << 16 });
     drop(Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap());
