@@ -16,7 +16,7 @@ const SUGGESTION_DISTANCE_MAX: usize = 2;
 /// The function that runs a command.
 pub type Run = fn(&Invocation<'_>) -> Result<(), Failure>;
 
-/// What a command does.
+/// The action of a command.
 #[derive(Clone, Copy, Debug)]
 pub enum Action {
     /// Shows the help of a group.
@@ -48,7 +48,7 @@ pub struct Command {
     pub commands: Vec<Command>,
     /// Flags without which it does not run. The program checks them.
     pub required: &'static [&'static str],
-    /// What it does.
+    /// Its action.
     pub action: Action,
 }
 

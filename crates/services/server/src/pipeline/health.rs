@@ -45,7 +45,7 @@ pub(crate) struct Health {
     pub(crate) stopping: Flag,
 }
 
-/// What a route needs of the member. The routers ask for it, not the handlers.
+/// The health that a route needs. The routers ask for it, not the handlers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Needs {
     Nothing,
