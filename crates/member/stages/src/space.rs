@@ -41,8 +41,8 @@ const REWRITE_BYTES_MAX: u64 = 8_000_000;
 /// Time after which a write that has found no space is tried again.
 pub const RETRY: Duration = Duration::from_millis(200);
 
-/// Free space for markers and state files, which do not ask for room.
-const SMALL_FILES_BYTES: u64 = 16 << 10;
+/// Free space for markers and state files.
+pub const SMALL_FILES_BYTES: u64 = 16 << 10;
 
 /// Longest time for which a copy of the database waits for the purge of old WAL segments.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -265,7 +265,7 @@ impl Volumes {
     }
 
     /// Gives free space back to a next WAL segment that has shrunk, before another process takes it. Leaves room for small files.
-    pub(crate) fn regrow_next_segment(&self) {
+    pub fn regrow_next_segment(&self) {
         let space = self.space();
         let bytes = space.wal_free_bytes.saturating_sub(SMALL_FILES_BYTES);
         if space.next_bytes < space.segment_bytes

@@ -105,11 +105,15 @@ fn member_refuses_puts_before_its_volume_is_full_and_recovers_by_compaction() {
     let mut member = start(&disk, &settings());
     let stored = (0..1000).take_while(|_| put(&mut member)).count();
     assert!((100..400).contains(&stored), "{stored}");
+    drop(member);
+    let mut member = start(&disk, &settings());
+    work(&mut member, 10);
+    assert!(member.space().needs_alarm());
     // Refused puts pass through the WAL too.
     assert!((0..200).all(|_| !put(&mut member)));
     drop(member);
     let mut member = start(&disk, &settings());
-    assert!(!put(&mut member) && member.space().needs_alarm());
+    assert!(!put(&mut member));
     compact(&mut member);
     member.defragment().unwrap();
     disarm(&mut member);

@@ -21,7 +21,14 @@ async fn fill_until_refusing(cluster: &Cluster, count: usize) -> Result<()> {
     let path = cluster.nodes()[FULL].data_dir().join("filler");
     let mut filler = std::fs::OpenOptions::new().create(true).append(true).open(path)?;
     let (deadline, zeros) = (Instant::now() + testenv::TIMEOUT, vec![0; 1 << 20]);
+    // The next WAL segment would last for minutes of these puts.
+    let next = ["0.tmp", "1.tmp"]
+        .map(|name| cluster.nodes()[FULL].data_dir().join("member/wal").join(name));
     for number in 0.. {
+        for file in next.iter().flat_map(|path| std::fs::OpenOptions::new().write(true).open(path))
+        {
+            file.set_len(0)?;
+        }
         while filler.write_all(&zeros).is_ok() {}
         if cluster.logged(FULL, REFUSING)? == count {
             break;
@@ -97,6 +104,44 @@ fn full_member_looks_stopped_to_clients_and_peers_until_space_returns() {
         cluster.grow_volume(FULL).await?;
         cluster.wait_healthy(testenv::TIMEOUT).await?;
         cluster.equal_hashes().await?;
+        cluster.stop().await
+    };
+    common::runtime().block_on(run).unwrap_or_else(|error| panic!("{error:#}"));
+}
+
+#[test]
+fn member_on_a_full_volume_takes_backups_and_puts() {
+    if !testenv::root_or_skip("mount a tmpfs") {
+        return;
+    }
+    let (folder, store) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let run = async {
+        let config = Config {
+            kinds: vec![Kind::parse("ours")?],
+            flags: vec![format!("--backup-url={}", store.path().display())],
+            folder: folder.path().to_owned(),
+            is_proxied: false,
+            has_disks: false,
+        };
+        let environment = Environment { volume_bytes: Some(300 << 20), ..Environment::default() };
+        let cluster = Cluster::start_in(config, environment).await?;
+        let node = &cluster.nodes()[0];
+        let back_up = || {
+            let mut etcdctl = std::process::Command::new(&testkit::programs::ours()?.etcdctl);
+            let output =
+                etcdctl.args(["--endpoints", &node.client_url, "snapshot", "create"]).output()?;
+            ensure!(output.status.success(), "{output:?}");
+            Ok(())
+        };
+        back_up()?;
+        let mut filler = std::fs::File::create(node.data_dir().join("filler"))?;
+        for _ in 0..3 {
+            while filler.write_all(&[0; 1 << 16]).is_ok() {}
+            let put = pb::PutRequest { key: "key".into(), ..Default::default() };
+            ensure!(node.api().put(put).await.is_ok());
+            back_up()?;
+        }
+        drop(filler);
         cluster.stop().await
     };
     common::runtime().block_on(run).unwrap_or_else(|error| panic!("{error:#}"));

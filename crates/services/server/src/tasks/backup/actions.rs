@@ -187,17 +187,18 @@ impl Actions {
     ) -> Result<Manifest, Error> {
         let this = Arc::clone(self);
         let spooling = spawn_blocking(move || -> Result<_, Error> {
-            this.files.save()?;
             let mut pause = Arc::clone(&this.handles.server.pipeline.pacer).between_steps();
             let volumes = &this.handles.server.storage.volumes;
+            wait_for_room(volumes, stages::space::SMALL_FILES_BYTES)?;
+            this.files.save()?;
             let mut between_steps = |chunk_bytes, rest_bytes| {
                 pause();
                 if this.is_stopped.load(Ordering::Relaxed) {
                     return Err(SpoolError::Cancelled);
                 }
-                // The copy stays for the whole upload, so the member's writes need their reserve beside it.
+                // The copy stays for the whole upload, so it leaves room for the writes meanwhile. A small one is quick.
                 let space = volumes.space();
-                space.check_copy(rest_bytes + space.reserve_beside(rest_bytes))?;
+                space.check_copy(rest_bytes + space.reserve_beside(rest_bytes).min(rest_bytes))?;
                 Ok(wait_for_room(volumes, chunk_bytes)?)
             };
             Ok(capture.spool(&this.settings, &this.handles.snap_dir, &mut between_steps)?)
@@ -221,22 +222,26 @@ impl Actions {
         }
         let this = Arc::clone(self);
         // The log need not wait for this.
-        spawn_blocking(move || this.release(&spool));
+        spawn_blocking(move || this.release(spool));
         Ok(manifest)
     }
 
     /// Frees the copy in steps, so that the WAL's syncs get their turns. Blocks.
-    fn release(&self, spool: &Spool) {
+    fn release(&self, spool: Spool) {
         let mut pause = Arc::clone(&self.handles.server.pipeline.pacer).between_steps();
+        let volumes = &self.handles.server.storage.volumes;
         while !self.is_stopped.load(Ordering::Relaxed) {
             match spool.shrink(DefragPolicy::default().release_bytes) {
-                Ok(false) => pause(),
-                Ok(true) => return,
+                Ok(false) => volumes.regrow_next_segment(),
+                Ok(true) => break,
                 Err(error) => {
                     return tracing::warn!(%error, "failed to truncate the copy of the database; closing it");
                 }
             }
+            pause();
         }
+        drop(spool);
+        volumes.regrow_next_segment();
     }
 
     /// Checks that a share was not unmounted since the last survey.
