@@ -76,6 +76,7 @@ def add_retcd(root: Path, tree: Path, programs: Path) -> None:
         ("etcd.service", "usr/lib/systemd/system/etcd.service"),
         ("etcd.service", "usr/share/retcd/etcd.service"),
         ("chart/alerts.yaml", "usr/share/retcd/alerts.yaml"),
+        ("../CHANGELOG.md", "usr/share/retcd/CHANGELOG.md"),
         ("etcd.env", "etc/default/etcd"),
     ]:
         write(tree / path, (ROOT / "packaging" / source).read_text())
