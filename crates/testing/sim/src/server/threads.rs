@@ -370,6 +370,7 @@ impl Live {
                     if self.has_bad_disk
                         || self.backend.damage().is_some()
                         || env.filled.is_some()
+                        || why.contains("No space left on device")
                         || why.contains("not enough disk space") =>
                 {
                     env.mark(Mark::DefragmentationFailed);
