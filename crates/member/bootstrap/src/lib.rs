@@ -232,6 +232,8 @@ pub struct Restart {
     pub had_old_members: bool,
     /// Whether this is a copy from an old `etcdctl backup` without a database. v3 keys from before its raft snapshot are missing.
     pub lacked_database: bool,
+    /// Whether a restore has written these files, and the member has not taken part in an election since.
+    pub is_just_restored: bool,
     /// Whether no other member votes at the end of the log.
     pub is_only_voter: bool,
 }

@@ -167,6 +167,7 @@ impl Log {
             self.repairs.commits_database = is_moved || is_adopted;
         }
         if recovery::is_just_restored(&self.snapshot, writer) {
+            self.details.is_just_restored = self.recovered.hard_state.term <= 1;
             self.details.had_old_members = recovery::finish_restore(&self.snapshot, writer)?;
             version::lower_restored(writer, options.asked_version)?;
         }

@@ -45,6 +45,13 @@ pub enum StartError {
     /// The member must not found or join its cluster.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// A restored member has a peer that knows it from before the restore.
+    #[error(
+        "this member has restored data, but a peer still runs its old cluster. {}. To bring back only this member, move its data aside and \
+         run `etcdctl member replace`",
+        wal::lost::RESTORE_ADVICE
+    )]
+    RestoredTooEarly,
     /// A listener cannot be opened.
     #[error("listen on {url}")]
     Listen {

@@ -1,20 +1,21 @@
 //! Requests to the other members before a member's first start.
 //!
 //! A member that founds a cluster makes sure that it has not done so before and then lost its data: without its log, it could
-//! vote twice in a term. A member that joins a cluster learns the cluster's id and its own id from the existing members.
+//! vote twice in a term. So does a restored member: with the old token, it has its old ID, and its log matches the start of the old
+//! cluster's, which it would apply again. A member that joins a cluster learns the cluster's id and its own id from the existing members.
 //!
 //! Upstream: `server/etcdserver/cluster_util.go`, `bootstrap.go` (3.5.30).
 
 mod matching;
 
+use std::future::ready;
 use std::time::Duration;
 
 use axum::http::StatusCode;
+use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
 use machine::Version;
 use machine::bootstrap::Founding;
 use peer::{Answer, Dialler, MemberRow, PeerClient, answers};
-
-use tokio::task::JoinSet;
 
 use crate::config::{ClusterState, Config, Url};
 
@@ -95,7 +96,7 @@ pub(crate) async fn ask_members(
     let client = PeerClient::new(dialler.clone());
     match config.initial_cluster_state {
         ClusterState::New if config.initial_cluster.len() > 1 => {
-            refuse_second_bootstrap(config, dialler).await?;
+            refuse_second_bootstrap(config, &client).await?;
             Ok(None)
         }
         ClusterState::New => Ok(None),
@@ -143,25 +144,42 @@ pub(super) fn founding(config: &Config) -> Founding {
     Founding::new(members, &config.initial_cluster_token)
 }
 
-async fn refuse_second_bootstrap(config: &Config, dialler: &Dialler) -> Result<(), JoinError> {
-    let founding = founding(config);
-    let Some(own) = founding.member(&config.name).map(|member| member.id) else { return Ok(()) };
-    // Ask all members at once: a new member of real etcd accepts the connection, but does not answer yet.
-    let mut asked = JoinSet::new();
-    for url in other_urls(config) {
-        let (client, limit) = (PeerClient::new(dialler.clone()), config.peer_dial_limit());
-        let url = url.clone();
-        asked.spawn(async move { members_of(&client, &url, limit).await });
-    }
-    while let Some(answered) = asked.join_next().await {
-        let Ok(Some((_, rows))) = answered else { continue };
-        if rows.iter().any(|row| row.id == own && !row.client_urls.is_empty()) {
-            return Err(JoinError::AlreadyBootstrapped { id: own });
-        }
-        // One answer is enough.
+async fn refuse_second_bootstrap(config: &Config, client: &PeerClient) -> Result<(), JoinError> {
+    let Some(id) = founding(config).member(&config.name).map(|member| member.id) else {
         return Ok(());
+    };
+    // One response is enough.
+    match has_run(id, other_urls(config).cloned().collect(), config, client).next().await {
+        Some(true) => Err(JoinError::AlreadyBootstrapped { id }),
+        Some(false) | None => Ok(()),
     }
-    Ok(())
+}
+
+/// Returns whether any peer has seen this restored member run. That peer was not restored with it.
+pub(super) async fn is_known_to_peers(
+    config: &Config,
+    member: &bootstrap::Member,
+    dialler: &Dialler,
+) -> bool {
+    let (id, client) = (member.member_id, PeerClient::new(dialler.clone()));
+    let peers = member.machine.membership().members().filter(|peer| peer.id != id);
+    let urls = peers.flat_map(|peer| &peer.peer_urls).flat_map(|url| Url::parse(url)).collect();
+    has_run(id, urls, config, &client).any(ready).await
+}
+
+/// Yields, for each peer that responds, whether it has seen this member run. It asks all at once, because a new member of etcd accepts the
+/// connection but does not respond yet.
+fn has_run(
+    id: u64,
+    urls: Vec<Url>,
+    config: &Config,
+    client: &PeerClient,
+) -> impl Stream<Item = bool> + Unpin {
+    let ask = |url| async move {
+        let (_, rows) = members_of(client, &url, config.peer_dial_limit()).await?;
+        Some(rows.iter().any(|row| row.id == id && !row.client_urls.is_empty()))
+    };
+    urls.into_iter().map(ask).collect::<FuturesUnordered<_>>().filter_map(ready)
 }
 
 /// Returns the id of the cluster, the id of this member, and all members.

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use ::bootstrap::Origin;
+
 use super::bootstrap::{self, StartError};
 use super::probes::Probes;
 use super::serve::Listeners;
@@ -166,12 +168,26 @@ async fn open(
     let own_config = config.clone();
     let has_begun = run_blocking(move || bootstrap::has_begun(&own_config)).await?;
     let opened = open_files(config, dialler, joined, has_begun);
-    if has_begun || config.initial_cluster_state == ClusterState::Existing {
-        return opened.await;
+    let is_founder = !has_begun && config.initial_cluster_state != ClusterState::Existing;
+    let (parts, joining) =
+        if is_founder { turning_away(peer_listeners, opened).await? } else { opened.await? };
+    // After the restore of an old etcdctl, a peer may list the old members too.
+    if matches!(&parts.origin, Origin::Restart(found) if found.is_just_restored && !found.had_old_members && !found.is_only_voter)
+        && turning_away(peer_listeners, joining::is_known_to_peers(config, &parts, dialler)).await
+    {
+        return Err(StartError::RestoredTooEarly);
     }
+    if has_begun && config.initial_corrupt_check && parts.backend.damage().is_none() {
+        let checked = corruption::check_at_start(config, &parts, dialler).await;
+        checked.inspect_err(|error| tracing::error!(%error, "checkInitialHashKV failed"))?;
+    }
+    Ok((parts, joining))
+}
+
+async fn turning_away<T>(listeners: &[Listener], work: impl Future<Output = T>) -> T {
     tokio::select! {
-        opened = opened => opened,
-        never = listen::turn_away(peer_listeners) => match never {},
+        result = work => result,
+        never = listen::turn_away(listeners) => match never {},
     }
 }
 
@@ -201,13 +217,7 @@ async fn open_files(
         )?;
         Ok((parts, joining))
     });
-    let opened = bootstrap::log_if_slow(opening, &config.db_path(), bootstrap::SLOW_OPEN).await;
-    let (parts, joining) = opened?;
-    if has_begun && config.initial_corrupt_check && parts.backend.damage().is_none() {
-        let checked = corruption::check_at_start(config, &parts, dialler).await;
-        checked.inspect_err(|error| tracing::error!(%error, "checkInitialHashKV failed"))?;
-    }
-    Ok((parts, joining))
+    bootstrap::log_if_slow(opening, &config.db_path(), bootstrap::SLOW_OPEN).await
 }
 
 /// Runs a function that reads and writes files on a thread that may block.

@@ -69,6 +69,38 @@ fn member_with_an_outdated_directory_comes_back_only_under_a_new_id() {
 }
 
 #[test]
+fn restored_member_does_not_join_its_old_cluster() {
+    let mut site = Site::running(3, &[]);
+    let file = site.path("saved.db").display().to_string();
+    for line in ["put k saved", &format!("snapshot save {file}"), "put k later"] {
+        site.ctl(0, line).unwrap();
+    }
+    let cluster = [0, 1, 2].map(|member| format!("m{member}={}", site.peer_url(member))).join(",");
+    let restore = |site: &mut Site, member| {
+        site.kill(member);
+        fs::remove_dir_all(site.data(member)).unwrap();
+        site.utl(&format!(
+            "snapshot restore {file} --data-dir={} --name=m{member} --initial-cluster={cluster} --initial-advertise-peer-urls={}",
+            site.data(member).display(),
+            site.peer_url(member)
+        ));
+    };
+    // The old member that remains has no quorum, so no leader can notice the shorter log.
+    restore(&mut site, 1);
+    restore(&mut site, 2);
+    for flags in [&[][..], &["--auto-join"]] {
+        site.start(2, flags);
+        site.wait_for_log(2, "a peer still runs its old cluster");
+        site.kill(2);
+    }
+    restore(&mut site, 0);
+    (0..2).for_each(|member| site.start(member, &[]));
+    site.wait_for_value(0, "saved");
+    site.start(2, &[]);
+    site.wait_for_value(2, "saved");
+}
+
+#[test]
 fn running_member_heals_its_wal_and_etcd_continues_it() {
     let mut site = Site::running(1, &[]);
     site.stop(0);
