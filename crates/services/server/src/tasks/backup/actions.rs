@@ -203,7 +203,21 @@ impl Actions {
             };
             Ok(capture.spool(&this.settings, &this.handles.snap_dir, &mut between_steps)?)
         });
-        let (mut manifest, spool) = spooling.await??;
+        let volumes = &self.handles.server.storage.volumes;
+        let (manifest, spool) = spooling.await?.inspect_err(|_| volumes.regrow_next_segment())?;
+        let uploaded = self.upload(manifest, spool.clone(), marker).await;
+        let this = Arc::clone(self);
+        // The log need not wait for this.
+        spawn_blocking(move || this.release(spool));
+        uploaded
+    }
+
+    async fn upload(
+        &self,
+        mut manifest: Manifest,
+        spool: Spool,
+        marker: Option<StoreId>,
+    ) -> Result<Manifest, Error> {
         self.check_mounted(marker).await?;
         self.check_folder_space(manifest.size_bytes).await?;
         let store = self.store()?;
@@ -213,16 +227,13 @@ impl Actions {
         let quarantined = self.handles.server.health.quarantined.wait_for(true);
         if !is_damaged(&self.handles) {
             tokio::select! {
-                published = store.publish(&manifest, spool.clone()) => manifest = published?,
+                published = store.publish(&manifest, spool) => manifest = published?,
                 _ = quarantined => return Err("this member is quarantined".into()),
             }
         }
         if is_damaged(&self.handles) {
             return Err("this member's data is damaged".into());
         }
-        let this = Arc::clone(self);
-        // The log need not wait for this.
-        spawn_blocking(move || this.release(spool));
         Ok(manifest)
     }
 
