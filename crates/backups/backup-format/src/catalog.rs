@@ -29,7 +29,7 @@ pub struct Catalog {
     /// The store's markers. Members that first used it at the same time have each written one.
     pub markers: BTreeSet<StoreId>,
     /// The time of the listing.
-    pub(crate) now: Time,
+    pub now: Time,
     pub(crate) listed: BTreeMap<ChainId, Listed>,
 }
 

@@ -102,6 +102,8 @@ pub struct MemberState {
     pub last_chain: Option<ChainId>,
     /// The store.
     pub store: Option<KnownStore>,
+    /// The member's `--backup-url`, for `etcdutl recover`. A new member has not listed that store yet.
+    pub url: Option<String>,
 }
 
 impl MemberState {

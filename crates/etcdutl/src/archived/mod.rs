@@ -183,8 +183,15 @@ impl Archive {
                     self.location
                 ));
             }
-            PlanError::Unreadable { .. } => "The backups may be intact. Correct the credentials or the permissions, and try again.".to_owned(),
-PlanError::Broken { last: Some(last), chain: Some(chain), .. } => {
+            PlanError::Unreadable { .. } => {
+                "The backups may be intact. Correct the credentials or the permissions, and try again.".to_owned()
+            }
+            PlanError::NotCovered { target: Target::Time(time), later, .. }
+                if later.is_empty() && self.catalog.now.since(*time) < backup_format::LOG_UPLOAD_GRACE && !time.is_future(self.catalog.now) =>
+            {
+                "A running cluster uploads its log every --backup-log-interval (default: 10s), so try again after that.".to_owned()
+            }
+            PlanError::Broken { last: Some(last), chain: Some(chain), .. } => {
                 format!(
                     "'etcdutl snapshot restore' reaches that point with: --chain {chain} --to-index {}",
                     last.index

@@ -14,34 +14,53 @@ use crate::log;
 /// The store that an old member has used.
 pub(super) struct Backups {
     pub(super) url: String,
-    /// Its last state, if that is known to be later than the result.
-    pub(super) later: Option<(ChainId, Point)>,
-    /// Whether the store could be read without problems, and has backups of this cluster.
-    pub(super) is_compared: bool,
+    catalog: Catalog,
+    /// The old cluster's chain that reaches furthest.
+    last: Option<ChainId>,
 }
 
 impl Backups {
-    /// Returns the store that this data directory remembers. `index` is the last entry of the result.
-    pub(super) fn find(data: &Path, index: u64) -> Option<Self> {
+    /// Returns the store that this data directory remembers.
+    pub(super) fn find(data: &Path) -> Option<Self> {
         // A recovery must not depend on the store.
         let warn = |error: Box<dyn Error>| {
             let fields = [("error", log::text(&error.to_string()))];
             log::warn(CALLER, "cannot compare the result with the backups", &fields);
         };
         let (state, ids) = identity(data).map_err(warn).ok()??;
-        let url = state.store?.location;
-        let is_own = |chain: &Chain| {
+        let url = state.store.map(|store| store.location).or(state.url)?;
+        let is_own = |chain: &&Chain| {
             chain.manifest.history_ids.overlaps(&ids)
                 && chain.manifest.branch() == state.origin.lineage.branch
         };
-        let Catalog { mut chains, problems, .. } =
-            list_folder(&url).map_err(warn).unwrap_or_default();
-        chains.retain(is_own);
-        let is_compared = !chains.is_empty() && problems.is_empty();
+        let catalog = list_folder(&url).map_err(warn).unwrap_or_default();
         let last =
-            chains.iter().filter(|chain| chain.end().index > index).max_by_key(|chain| chain.end());
-        Some(Self { url, later: last.map(|chain| (chain.id(), chain.end())), is_compared })
+            catalog.chains.iter().filter(is_own).max_by_key(|chain| chain.end()).map(Chain::id);
+        Some(Self { url, catalog, last })
     }
+
+    /// Returns whether the store could be read without problems, and has backups of this cluster.
+    pub(super) fn is_compared(&self) -> bool {
+        self.last.is_some() && self.catalog.problems.is_empty()
+    }
+
+    /// Returns the store's last state, if that is later than the entry `index`.
+    pub(super) fn later(&self, index: u64) -> Option<(ChainId, Point)> {
+        let last = self.catalog.chain(self.last?)?;
+        (last.end().index > index).then(|| (last.id(), last.end()))
+    }
+
+    /// Returns the state that makes the new cluster the successor of these backups, if it has all their writes.
+    pub(super) fn successor(&self, index: u64, new_revision: i64) -> Option<MemberState> {
+        let last = &self.catalog.chain(self.last?)?.manifest;
+        (self.is_compared() && self.later(index).is_none())
+            .then(|| MemberState::restored_from(last, new_revision, &self.catalog))
+    }
+}
+
+/// Returns the store that is most likely to have writes after the entry `index`.
+pub(super) fn furthest(stores: &[Backups], index: u64) -> Option<&Backups> {
+    stores.iter().max_by_key(|store| (store.later(index).map(|(_, end)| end), !store.is_compared()))
 }
 
 fn identity(data: &Path) -> Result<Option<(MemberState, HistoryIds)>, Box<dyn Error>> {

@@ -37,8 +37,8 @@ pub(super) fn render(report: &Report<'_>) -> String {
             "revision": report.new_revision(),
         })
     });
-    let backups = report.backups.as_ref().map(|backups| {
-        let later = backups.later.map(|(chain, end)| {
+    let backups = report.backups.map(|backups| {
+        let later = backups.later(recovery.last_index).map(|(chain, end)| {
             json!({ "chain": chain.to_string(), "index": end.index, "revision": end.revision })
         });
         json!({ "url": backups.url, "later": later })

@@ -86,7 +86,7 @@ struct Report<'r> {
     /// Index of the directory with the newest usable entry.
     newest: usize,
     recovery: Recovery,
-    backups: Option<Backups>,
+    backups: Option<&'r Backups>,
 }
 
 pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
@@ -118,18 +118,21 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
     }
     log::info(CALLER, "checking databases and WALs", &[("directories", sources.len().to_string())]);
     let survey = quorum_loss::examine(sources).map_err(Failure::error)?;
+    let contents = survey.contents();
+    let stores: Vec<_> = contents.iter().filter_map(|old| Backups::find(&old.path)).collect();
+    let successor = |index, revision| backups::furthest(&stores, index)?.successor(index, revision);
     let mut recovery = match places.filter(|_| !flags.bool("dry-run")) {
         None => survey.dry_run(&options).map_err(Failure::error)?,
         Some(places) => {
             let data = log::text(&places.data.display().to_string());
             log::info(CALLER, "writing the new member", &[("data-dir", data)]);
-            places.create(|target| survey.write(target, &options).map_err(Failure::error))?
+            places.create(|target| {
+                survey.write(target, &options, successor).map_err(Failure::error)
+            })?
         }
     };
-    let contents = survey.contents();
-    let stores = contents.iter().filter_map(|old| Backups::find(&old.path, recovery.last_index));
-    let backups = stores.max_by_key(|store| (store.later.map(|(_, end)| end), !store.is_compared));
-    if let Some(Backups { later: Some((_, end)), .. }) = &backups
+    let backups = backups::furthest(&stores, recovery.last_index);
+    if let Some((_, end)) = backups.and_then(|store| store.later(recovery.last_index))
         && !matches!(recovery.loss, Loss::Known(_))
     {
         recovery.loss = Loss::Known(recovery.last_index + 1..=end.index);

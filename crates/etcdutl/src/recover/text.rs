@@ -2,7 +2,7 @@
 
 use bootstrap::quorum_loss::{Content, Loss};
 
-use super::{Backups, Report, describe_change};
+use super::{Report, describe_change};
 
 /// Most uncertain changes that the text lists. JSON has all of them.
 const CHANGES_MAX: usize = 30;
@@ -155,9 +155,9 @@ fn warnings(report: &Report<'_>) -> Vec<String> {
 }
 
 fn backups(report: &Report<'_>) -> Vec<String> {
-    let Some(Backups { url, later, is_compared }) = &report.backups else { return Vec::new() };
-    let (url, revision) = (gotext::shell_quote(url), report.recovery.revision);
-    match later {
+    let Some(store) = report.backups else { return Vec::new() };
+    let (url, revision) = (gotext::shell_quote(&store.url), report.recovery.revision);
+    match store.later(report.recovery.last_index) {
         Some((chain, end)) => vec![
             format!(
                 "THE BACKUPS HAVE MORE: they reach {end}, at entry {}. To keep those writes, restore the backup INSTEAD of the \
@@ -167,7 +167,7 @@ fn backups(report: &Report<'_>) -> Vec<String> {
             format!("  etcdutl snapshot restore {url} --chain {chain} --dry-run"),
         ],
         None if matches!(report.recovery.loss, Loss::None) => Vec::new(),
-        None if *is_compared => vec![format!("The backups in {url} have no later writes.")],
+        None if store.is_compared() => vec![format!("The backups in {url} have no later writes.")],
         None => vec![
             format!(
                 "First look at this cluster's backups. If they reach beyond revision {revision}, restore them instead:"

@@ -269,6 +269,7 @@ impl Survey {
     }
 
     /// Creates the directories of the new cluster's first member. Everything is durable on return.
+    /// `backup_state` gets the index of the last recovered entry, and the new cluster's revision.
     ///
     /// # Errors
     /// [`RecoverError`]: nothing is left in the target.
@@ -276,6 +277,7 @@ impl Survey {
         &self,
         target: &RestoreTarget,
         options: &RecoverOptions,
+        backup_state: impl FnOnce(u64, i64) -> Option<backup_format::MemberState>,
     ) -> Result<Recovery, RecoverError> {
         let mut outcome = None;
         let write_database = |snap: &Arc<dyn Dir>| {
@@ -288,6 +290,10 @@ impl Survey {
             let replayed = outcome.insert(replay::run(self, snap, options.committed_only, true)?);
             Ok(RestoreOptions {
                 revision_bump: options.revision_bump,
+                backup_state: backup_state(
+                    replayed.last_index,
+                    replayed.revision.saturating_add(options.revision_bump),
+                ),
                 version: replayed.version,
                 wal: options.wal.clone(),
                 ..RestoreOptions::new(self.founding(&replayed.members, options)?.0)

@@ -166,7 +166,7 @@ fn recover_with(members: &[&Old], options: &RecoverOptions) -> (Recovery, Vec<St
     let survey = examine(sources).unwrap();
     let disk = SimDisk::new();
     let dry_run = survey.dry_run(options).unwrap();
-    let recovery = survey.write(&target(&disk), options).unwrap();
+    let recovery = survey.write(&target(&disk), options, |_, _| None).unwrap();
     assert_eq!(format!("{dry_run:?}"), format!("{recovery:?}"));
     for old in members {
         assert!(old.disk.take_journal().ops().is_empty(), "{} was changed", old.name);
@@ -290,7 +290,7 @@ fn entries_of_the_only_voter_are_committed_and_a_learner_proves_nothing() {
     let unnamed = survey(&[&learner]).unwrap();
     assert!(unnamed.dry_run(&options).unwrap().founding.is_none());
     let disk = SimDisk::new();
-    let error = unnamed.write(&target(&disk), &options).unwrap_err();
+    let error = unnamed.write(&target(&disk), &options, |_, _| None).unwrap_err();
     assert!(matches!(error, RecoverError::MemberUnknown { .. }), "{error}");
     assert_eq!(disk.dir().list().unwrap(), []);
     let peer_urls = Some(vec!["http://l:1".to_owned()]);
@@ -491,7 +491,7 @@ fn other_clusters_running_members_and_empty_directories_are_refused() {
 fn wal_of_a_restored_cluster_cannot_replace_its_database() {
     let disk = SimDisk::new();
     let old = Old::new("a", &log(&[(2, 8)]), 8, 8);
-    survey(&[&old]).unwrap().write(&target(&disk), &options()).unwrap();
+    survey(&[&old]).unwrap().write(&target(&disk), &options(), |_, _| None).unwrap();
     let member = run_until_leader(start(&disk).unwrap());
     let dirs = member.dirs.clone();
     drop(member);
@@ -509,14 +509,14 @@ fn crash_or_disk_error_at_any_step_leaves_a_whole_member_or_none() {
     let survey = survey(&[&old]).unwrap();
     let disk = SimDisk::new();
     disk.record();
-    survey.write(&target(&disk), &options()).unwrap();
+    survey.write(&target(&disk), &options(), |_, _| None).unwrap();
     let journal = disk.take_journal();
     let mut replayer = Replayer::new(&journal);
     while replayer.advance().is_some() {
         let plan = replayer.plan();
         for image in [plan.image_with(&mut KeepAll), plan.image_with(&mut LoseAll)] {
             if image.dir().subdir("member").is_err() {
-                survey.write(&target(&image), &options()).unwrap();
+                survey.write(&target(&image), &options(), |_, _| None).unwrap();
             }
             assert_eq!(values(&mut start(&image).unwrap()), values_of(&entries));
         }
@@ -525,7 +525,7 @@ fn crash_or_disk_error_at_any_step_leaves_a_whole_member_or_none() {
         for skip in 0.. {
             let disk = SimDisk::new();
             disk.inject(Fault::once(kind, skip));
-            if survey.write(&target(&disk), &options()).is_ok() {
+            if survey.write(&target(&disk), &options(), |_, _| None).is_ok() {
                 assert!(skip > 0);
                 break;
             }

@@ -153,7 +153,7 @@ impl BackupThread {
             member_id: handles.server.local.member_id,
             member_name: handles.server.config.name.clone(),
             history_ids,
-            state,
+            state: backup_format::MemberState { url: Some(location.to_string()), ..state },
             location: location.to_string(),
             recipients: codec.recipients(),
             allows_plain_text: options.allows_plain_text,

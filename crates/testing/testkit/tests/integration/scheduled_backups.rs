@@ -574,6 +574,29 @@ fn restore_after_a_full_quota_and_a_defragmentation_is_small() {
 }
 
 #[test]
+fn recovered_cluster_that_has_all_writes_succeeds_the_old_one_in_the_store() {
+    let site = Site::new();
+    let path = |name| site.folder.path().join(name).display().to_string();
+    let write = |name| {
+        let member = site.start(name, &[]);
+        site.etcdctl(&member, &format!("put k {name}"));
+        site.etcdctl(&member, "snapshot create");
+        stop(member);
+    };
+    write("old");
+    // As on a member that has only just joined.
+    let file = path("old/member/backup-state.json");
+    let mut state: serde_json::Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
+    state["store"].take();
+    fs::write(file, state.to_string()).unwrap();
+    let recover = format!("recover {} --data-dir {}", path("old"), path("new"));
+    site.run(site.ours.etcdutl.as_deref().unwrap(), &recover);
+    write("new");
+    let restored = site.restore(&site.url, &site.ours.etcd);
+    assert_eq!(site.etcdctl(&restored, "get k"), "k\nnew\n");
+}
+
+#[test]
 fn recover_points_to_later_backups_and_doctor_does_not_advise_to_delete_them() {
     let site = Site::new();
     let path = |name| site.folder.path().join(name).display().to_string();
