@@ -228,8 +228,10 @@ impl<W> ApplyStage<W> {
     pub fn new(
         mut machine: Machine,
         policy: Policy,
-        (volumes, member_dir): (Volumes, Arc<dyn Dir>),
-        (last_snapshot, wal): (u64, &wal::Wal),
+        volumes: Volumes,
+        member_dir: Arc<dyn Dir>,
+        last_snapshot: u64,
+        wal: &wal::Wal,
         compaction: Option<mvcc::Compaction>,
     ) -> Self {
         volumes.plan_snapshot(disk_space::file_bytes(&machine.snapshot()));

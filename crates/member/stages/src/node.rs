@@ -177,7 +177,8 @@ impl<W> NodeLoop<W> {
         replica: Replica,
         log: LogWriter,
         apply: ApplyStage<W>,
-        (heartbeat, election): (Duration, Duration),
+        heartbeat: Duration,
+        election: Duration,
         now: Duration,
     ) -> Self {
         let election_ticks = election.as_nanos() / heartbeat.as_nanos().max(1);

@@ -257,8 +257,10 @@ impl Solo {
         let mut apply = ApplyStage::new(
             member.machine,
             policy,
-            (volumes.clone(), Arc::clone(dir)),
-            (member.snapshot_index, &member.wal),
+            volumes.clone(),
+            Arc::clone(dir),
+            member.snapshot_index,
+            &member.wal,
             member.compaction,
         );
         apply.set_defrag_policy(DEFRAG_POLICY);
@@ -271,7 +273,8 @@ impl Solo {
                 member.replica,
                 LogWriter::new(member.wal, files, Duration::ZERO),
                 apply,
-                (HEARTBEAT, 10 * HEARTBEAT),
+                HEARTBEAT,
+                10 * HEARTBEAT,
                 Duration::ZERO,
             ),
             committer: Committer::new(member.backend, dirs.snap, volumes, settings.catchup_entries),

@@ -88,9 +88,9 @@ impl NodeDriver {
                     drop(apply);
                     return Ok(log.close().map_err(Failure::Log)?);
                 }
-                Some(stages) => {
+                Some((log, apply)) => {
                     drop(busy);
-                    return Ok(workers::run(self, stages, streams)?);
+                    return Ok(workers::run(self, log, apply, streams)?);
                 }
                 None if has_ended => return Ok(self.node.finish()?),
                 None => drop(busy),

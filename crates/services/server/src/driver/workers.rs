@@ -106,7 +106,8 @@ struct Workers {
 /// Runs the stages until the node loop ends. The calling thread runs the tasks of `streams` meanwhile.
 pub(crate) fn run(
     node: NodeDriver,
-    (log, apply): (LogDriver, ApplyDriver),
+    log: LogDriver,
+    apply: ApplyDriver,
     streams: &Runtime,
 ) -> io::Result<()> {
     let workers = &Arc::new_cyclic(|workers: &Weak<Workers>| Workers {

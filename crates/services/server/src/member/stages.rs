@@ -438,15 +438,16 @@ fn new_node_loop(
     // The proposals before a NOSPACE alarm in the raft log are still applied, so they must fit into the reserve.
     log_limits.proposed_bytes = log_limits.proposed_bytes.min(volumes.space().reserve_bytes() / 2);
     let now = env.epoch.elapsed();
-    let files = (volumes.clone(), super::bootstrap::member_dir(config)?);
-    let mut apply = ApplyStage::new(machine, policy, files, (snapshot_index, &wal), compaction);
+    let dir = super::bootstrap::member_dir(config)?;
+    let mut apply =
+        ApplyStage::new(machine, policy, volumes.clone(), dir, snapshot_index, &wal, compaction);
     // Before a peer can ask: a member that restarts must not seem to have room, or an intact database.
     apply.check_space(&mut env.clone());
     let mut output = stages::apply::Output::default();
     apply.check_damage(&mut env.clone(), &mut output).map_err(::bootstrap::Error::from)?;
     output.inputs.into_iter().for_each(|input| replica.handle(input, &mut Vec::new()));
     let log = LogWriter::new(wal, log_files, now);
-    let mut node = NodeLoop::new(replica, log, apply, (config.heartbeat, config.election), now);
+    let mut node = NodeLoop::new(replica, log, apply, config.heartbeat, config.election, now);
     node.set_limits(log_limits);
     node.set_batch_interval(config.replication_batch_interval);
     Ok(node)

@@ -175,7 +175,7 @@ impl BackupThread {
         let backups = Backups::new(settings.clone(), feed, Duration::ZERO);
         let options =
             backup_store::Options { path_style: options.s3_path_style, ..config.store_options() };
-        let actions = Actions::new(handles, settings, (location, options, codec), files);
+        let actions = Actions::new(handles, settings, location, options, codec, files);
         let requests = handles.server.backup_requests.open();
         let (stop, stopped) = oneshot::channel();
         let (end, ended) = oneshot::channel();

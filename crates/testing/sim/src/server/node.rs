@@ -267,8 +267,10 @@ impl Node {
         let mut apply = ApplyStage::new(
             machine,
             policy,
-            (volumes.clone(), self.disk.dir()),
-            (snapshot_index, &member.wal),
+            volumes.clone(),
+            self.disk.dir(),
+            snapshot_index,
+            &member.wal,
             member.compaction,
         );
         apply.set_defrag_policy(DEFRAG_POLICY);
@@ -278,7 +280,8 @@ impl Node {
                 member.replica,
                 LogWriter::new(member.wal, files, Duration::ZERO),
                 apply,
-                (HEARTBEAT, election),
+                HEARTBEAT,
+                election,
                 Duration::ZERO,
             ),
             log: None,

@@ -42,7 +42,9 @@ impl Actions {
     pub(super) fn new(
         handles: &Arc<Handles>,
         settings: Settings,
-        (location, options, codec): (Location, Options, Codec),
+        location: Location,
+        options: Options,
+        codec: Codec,
         files: Arc<HistoryFiles>,
     ) -> Self {
         Self {
