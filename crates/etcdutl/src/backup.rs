@@ -17,38 +17,20 @@ use crate::{Invocation, Outcome, log};
 /// Names this file in log lines.
 const CALLER: &str = "etcdutl/backup.rs";
 
-/// The directories of a backup. Those of the logs may be empty: then they are in the data directories.
-#[derive(Clone, Debug)]
-pub struct BackupPaths {
-    /// Data directory of the stopped member.
-    pub data: String,
-    /// Directory of its log.
-    pub wal: String,
-    /// Data directory to make.
-    pub backup_data: String,
-    /// Directory of the new log.
-    pub backup_wal: String,
-}
-
 pub(crate) fn backup(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
-    let paths = BackupPaths {
-        data: flags.text("data-dir"),
-        wal: flags.text("wal-dir"),
-        backup_data: flags.text("backup-dir"),
-        backup_wal: flags.text("backup-wal-dir"),
-    };
-    copy_member(&paths, flags.bool("with-v3"))
+    copy_member(|name| flags.text(name), flags.bool("with-v3"))
 }
 
-/// Copies the directories of a stopped member, with or without its database.
+/// Copies the directories of a stopped member, with or without its database. `flag` returns the value of a flag that names a directory.
 ///
 /// # Errors
 /// The reason for which there is no copy.
-pub fn copy_member(paths: &BackupPaths, with_database: bool) -> Result<(), Failure> {
-    check_database(&paths.data)?;
-    let source = member_dirs(&paths.data, &paths.wal)?;
-    let data = Path::new(&paths.data);
+pub fn copy_member(flag: impl Fn(&str) -> String, with_database: bool) -> Result<(), Failure> {
+    let data = flag("data-dir");
+    check_database(&data)?;
+    let source = member_dirs(&data, &flag("wal-dir"))?;
+    let data = Path::new(&data);
     if with_database && let Some(backend::Damage { evidence, .. }) = recorded_damage(data)? {
         return Err(Failure::error(backend::Error::Damaged {
             evidence,
@@ -62,7 +44,7 @@ pub fn copy_member(paths: &BackupPaths, with_database: bool) -> Result<(), Failu
         placeholder_id: u64::try_from(now.as_nanos()).unwrap_or(u64::MAX),
         wal: wal::Options::default(),
     };
-    let replaced = Places::of(&paths.backup_data, &paths.backup_wal)
+    let replaced = Places::of(&flag("backup-dir"), &flag("backup-wal-dir"))
         .create(|target| bootstrap::backup(&source, target, &options).map_err(Failure::error))?;
     let mut requests = 0;
     for (index, subject) in replaced {

@@ -44,7 +44,7 @@ use cmdline::{Action, Exit, Failure, Invocation, Refusal, completion};
 use crate::spec::COMMON;
 
 pub use archived::{Database, STORE_FLAGS, database_at};
-pub use backup::{BackupPaths, copy_member};
+pub use backup::copy_member;
 pub use defrag::defrag;
 pub use restore::restore;
 pub use spec::RESTORE;

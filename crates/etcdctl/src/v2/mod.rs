@@ -31,7 +31,6 @@ use std::pin::Pin;
 
 use crate::terminal;
 use cluster::{CallError, numbered};
-use etcdutl::BackupPaths;
 use syntax::{Answer, Values};
 
 type Outcome = Result<(), Failure>;
@@ -103,13 +102,7 @@ fn block_on(calls: impl Future<Output = Outcome>) -> Outcome {
 
 /// `backup`, which etcdutl has too. Here it copies the database only with `--with-v3`.
 fn backup(flags: &Values) -> Outcome {
-    let paths = BackupPaths {
-        data: flags.text("data-dir"),
-        wal: flags.text("wal-dir"),
-        backup_data: flags.text("backup-dir"),
-        backup_wal: flags.text("backup-wal-dir"),
-    };
-    etcdutl::copy_member(&paths, flags.bool("with-v3")).map_err(|failure| {
+    etcdutl::copy_member(|name| flags.text(name), flags.bool("with-v3")).map_err(|failure| {
         let line = failure.line().map(|line| format!("{line}\n"));
         Failure { exit: failure.exit.code(), text: line.unwrap_or_default() }
     })
