@@ -26,12 +26,8 @@ impl Machine {
         let cost = put_cost(request);
         let has_room = self.has_room(cost);
         let mut lessor = lock(&self.lessor);
-        let result = self.store.put_metered(
-            &mut self.writer,
-            request,
-            &|id| lessor.contains(LeaseId(id)),
-            meter,
-        );
+        let has_lease = |id| lessor.contains(LeaseId(id));
+        let result = self.store.put_metered(&mut self.writer, request, &has_lease, meter);
         let (response, changes) = match reply_or_stop(result)? {
             Ok(done) => done,
             Err(refused) => return Ok(Err(refused)),
@@ -67,12 +63,8 @@ impl Machine {
         let cost = txn_cost(request);
         let has_room = self.has_room(cost);
         let mut lessor = lock(&self.lessor);
-        let result = self.store.txn_metered(
-            &mut self.writer,
-            request,
-            &|id| lessor.contains(LeaseId(id)),
-            meter,
-        );
+        let has_lease = |id| lessor.contains(LeaseId(id));
+        let result = self.store.txn_metered(&mut self.writer, request, &has_lease, meter);
         let (response, changes) = match reply_or_stop(result)? {
             Ok(done) => done,
             Err(refused) => return Ok(Err(refused)),
