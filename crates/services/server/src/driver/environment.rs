@@ -92,7 +92,7 @@ impl MemberEnvironment {
         let Metrics { applying, leases, .. } = &*self.metrics;
         applying.applied(op, outcome, took);
         leases.applied(outcome);
-        if op == "Compaction" && outcome.is_ok() {
+        if applied.effects.iter().any(|effect| matches!(effect, Effect::Compact(_))) {
             applying.index_compactions.observe(took);
         }
         if took > self.config.warning_apply_duration {
