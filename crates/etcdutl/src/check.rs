@@ -253,10 +253,10 @@ fn simple(report: &Report, path: &str) -> String {
 
 fn describe(facts: &Facts) -> String {
     let mut parts = Vec::new();
-    if facts.member_id != 0 {
+    if facts.member_id != ids::MemberId::NONE {
         let plural = if facts.members == 1 { "" } else { "s" };
         parts.push(format!(
-            "member {:x} of cluster {:x} with {} member{plural}",
+            "member {} of cluster {} with {} member{plural}",
             facts.member_id, facts.cluster_id, facts.members
         ));
     }
@@ -291,8 +291,8 @@ fn to_json(report: &Report) -> Value {
         let active: Vec<&str> =
             alarms.iter().filter(|(is_active, _)| *is_active).map(|(_, name)| *name).collect();
         json!({
-            "memberId": facts.member_id,
-            "clusterId": facts.cluster_id,
+            "memberId": facts.member_id.0,
+            "clusterId": facts.cluster_id.0,
             "members": facts.members,
             "version": facts.version.to_string(),
             "clusterVersion": facts.cluster_version.map(|version| version.to_string()),

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
 use cmdline::{Failure, Flag, Kind, flag};
+use ids::{ClusterId, MemberId};
 use machine::{Committed, DecodedRequest, Payload, decode_request, op_name};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
@@ -181,8 +182,9 @@ fn print_summary(lines: &mut Lines, summary: &wal::Summary) -> Outcome {
     let Metadata { node_id, cluster_id } = Metadata::decode(metadata.clone())
         .map_err(|error| Failure::error(format!("the WAL's metadata cannot be read: {error}")))?;
     let raftpb::HardState { term, vote, commit } = hard_state;
+    let (node_id, cluster_id, vote) = (MemberId(node_id), ClusterId(cluster_id), MemberId(*vote));
     lines.line(format_args!(
-        "WAL metadata:\nnodeID={node_id:x} clusterID={cluster_id:x} term={term} commitIndex={commit} vote={vote:x}\n\
+        "WAL metadata:\nnodeID={node_id} clusterID={cluster_id} term={term} commitIndex={commit} vote={vote}\n\
          WAL entries:\nlastIndex={last_index}"
     ))
 }
@@ -190,7 +192,7 @@ fn print_summary(lines: &mut Lines, summary: &wal::Summary) -> Outcome {
 fn describe_record(record: &RecordContent) -> String {
     match record {
         RecordContent::HardState(raftpb::HardState { term, vote, commit }) => {
-            format!("{term:>4}\t{:>10}\tstate\tvote={vote:x} commit={commit}", "")
+            format!("{term:>4}\t{:>10}\tstate\tvote={} commit={commit}", "", MemberId(*vote))
         }
         RecordContent::Snapshot(snapshot) => {
             let voters = snapshot.conf_state.as_ref().map(|state| ids(&state.voters));
@@ -202,7 +204,7 @@ fn describe_record(record: &RecordContent) -> String {
 }
 
 fn ids(ids: &[u64]) -> String {
-    ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(" ")
+    ids.iter().map(|id| MemberId(*id).to_string()).collect::<Vec<_>>().join(" ")
 }
 
 /// An entry as text, and what `--entry-type` needs to know of it.

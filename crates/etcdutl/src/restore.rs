@@ -79,9 +79,9 @@ pub(crate) fn log_changes(restored: &Restored) {
     }
     for member in &restored.founding.members {
         let fields = [
-            ("cluster-id", text(&format!("{:x}", restored.founding.cluster_id))),
+            ("cluster-id", text(&restored.founding.cluster_id.to_string())),
             ("local-member-id", text("0")),
-            ("added-peer-id", text(&format!("{:x}", member.id))),
+            ("added-peer-id", text(&ids::MemberId(member.id).to_string())),
             ("added-peer-peer-urls", list(&member.peer_urls)),
             ("added-peer-is-learner", member.is_learner.to_string()),
         ];

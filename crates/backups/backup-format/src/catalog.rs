@@ -221,7 +221,7 @@ impl Catalog {
     }
 
     /// Forgets the chains of other clusters, if this cluster has any.
-    pub fn prefer_cluster(&mut self, cluster_id: u64) {
+    pub fn prefer_cluster(&mut self, cluster_id: ids::ClusterId) {
         if self.chains.iter().any(|chain| chain.manifest.cluster_id == cluster_id) {
             self.listed.retain(|_, listed| !matches!(&listed.manifest, Some(Ok(other)) if other.cluster_id != cluster_id));
             self.update();

@@ -1,5 +1,6 @@
 //! The manifest, which describes a verified full backup, and the check of a snapshot against it.
 
+use ids::{ClusterId, MemberId};
 use serde::{Deserialize, Serialize};
 use sha256::Sha256;
 
@@ -21,9 +22,9 @@ pub struct Manifest {
     /// The chain that starts with this backup.
     pub chain: ChainId,
     /// Id of the cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// Id of the member that took the backup.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Name of that member.
     pub member_name: String,
     /// The etcd version that the member reported.
@@ -121,8 +122,8 @@ impl Manifest {
         let document = Document {
             format: self.format(),
             chain: self.chain.to_string(),
-            cluster_id: format!("{:x}", self.cluster_id),
-            member_id: format!("{:x}", self.member_id),
+            cluster_id: self.cluster_id.to_string(),
+            member_id: self.member_id.to_string(),
             member_name: self.member_name.clone(),
             version: self.version.clone(),
             term: self.term,
@@ -164,8 +165,8 @@ impl Manifest {
         let Document { term, index, revision, time_ms, size_bytes, .. } = document;
         let manifest = Self {
             chain: document.chain.parse()?,
-            cluster_id: id(&document.cluster_id)?,
-            member_id: id(&document.member_id)?,
+            cluster_id: ClusterId(id(&document.cluster_id)?),
+            member_id: MemberId(id(&document.member_id)?),
             member_name: document.member_name,
             version: document.version,
             term,
@@ -288,8 +289,8 @@ impl Manifest {
         let numbers = [
             self.chain.seconds,
             self.chain.random,
-            self.cluster_id,
-            self.member_id,
+            self.cluster_id.0,
+            self.member_id.0,
             self.term,
             index,
             revision.cast_unsigned(),

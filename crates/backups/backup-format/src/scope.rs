@@ -30,7 +30,7 @@ pub enum Scope {
     /// [`Catalog::plan`] for this target.
     Restore(Target),
     /// The recent chains of the cluster with this id.
-    Survey(u64),
+    Survey(ids::ClusterId),
     /// [`Catalog::prune`] and [`Catalog::new_summaries`] with this verified backup.
     Prune(Retention, ChainId),
 }

@@ -7,7 +7,40 @@
 //!
 //! Upstream: `server/etcdserver/api/membership/member.go`, `cluster.go` (3.5.30).
 
+use std::fmt;
+
 use sha1::{Digest, Sha1};
+
+/// The identity of a member. Printed in hexadecimal, as etcd prints it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MemberId(pub u64);
+
+impl MemberId {
+    /// No member: there is no leader, or no vote was cast.
+    pub const NONE: Self = Self(0);
+
+    /// Returns whether this can be a member's id. Zero stands for no member; etcd-io/raft reserves the two largest
+    /// values for its local storage threads.
+    pub fn is_member(self) -> bool {
+        self != Self::NONE && self.0 < u64::MAX - 1
+    }
+}
+
+impl fmt::Display for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::LowerHex::fmt(&self.0, f)
+    }
+}
+
+/// The identity of a cluster. Printed in hexadecimal, as etcd prints it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClusterId(pub u64);
+
+impl fmt::Display for ClusterId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::LowerHex::fmt(&self.0, f)
+    }
+}
 
 /// Returns the id of a founding member.
 #[must_use]
@@ -64,6 +97,11 @@ mod tests {
         let member = founder_id(&urls(&["http://127.0.0.1:41001"]), RICH_TOKEN);
         assert_eq!(member, 0x508e_d529_2be9_39a9);
         assert_eq!(cluster_id([member]), 0xa708_b755_b0f0_90d8);
+    }
+
+    #[test]
+    fn ids_print_in_hexadecimal_and_honour_the_width() {
+        assert_eq!(format!("{} {:4}", MemberId(0x10), ClusterId(0xab)), "10   ab");
     }
 
     const RICH_TOKEN: &str = "fixture-rich";

@@ -6,6 +6,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+pub use ids::MemberId as NodeId;
 
 /// A leader's period of office. Terms only grow; at most one leader is elected in each.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,27 +60,6 @@ impl LogIndex {
 impl fmt::Display for LogIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
-    }
-}
-
-/// The identity of a member. Printed in hexadecimal, as etcd prints it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct NodeId(pub u64);
-
-impl NodeId {
-    /// No member: there is no leader, or no vote was cast.
-    pub const NONE: Self = Self(0);
-
-    /// Returns whether this can be a member's id. Zero stands for no member; etcd-io/raft reserves the two largest
-    /// values for its local storage threads.
-    pub fn is_member(self) -> bool {
-        self != Self::NONE && self.0 < u64::MAX - 1
-    }
-}
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::LowerHex::fmt(&self.0, f)
     }
 }
 

@@ -72,7 +72,8 @@ impl<'a> Session<'a> {
             ..Options::default()
         };
         let client = Client::connect(&registry.endpoints, options).await?;
-        let own_key = format!("{}/{:x}", members_prefix(&registry.token), config.founder_id());
+        let own_key =
+            format!("{}/{}", members_prefix(&registry.token), ids::MemberId(config.founder_id()));
         Ok(Self { client, registry, own_key, retries: 0 })
     }
 

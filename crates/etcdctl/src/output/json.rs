@@ -4,6 +4,7 @@
 //! for watches and leases, where etcd's client library wraps the message in a struct of its own.
 
 use etcdutl::version::emulated;
+use ids::{ClusterId, MemberId};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::{authpb, mvccpb};
@@ -176,8 +177,8 @@ impl Fields for Hex<'_, pb::MemberListResponse> {
 
 impl Fields for Hex<'_, pb::ResponseHeader> {
     fn fields(&self, object: &mut Object<'_>) {
-        object.field("cluster_id", &format!("{:x}", self.0.cluster_id));
-        object.field("member_id", &format!("{:x}", self.0.member_id));
+        object.field("cluster_id", &ClusterId(self.0.cluster_id).to_string());
+        object.field("member_id", &MemberId(self.0.member_id).to_string());
         object.field("raft_term", &self.0.raft_term);
     }
 }
@@ -185,7 +186,7 @@ impl Fields for Hex<'_, pb::ResponseHeader> {
 /// The spelling `clientURLS` is that of 3.5. The learner flag is not shown.
 impl Fields for Hex<'_, pb::Member> {
     fn fields(&self, object: &mut Object<'_>) {
-        object.field("ID", &format!("{:x}", self.0.id));
+        object.field("ID", &MemberId(self.0.id).to_string());
         object.field("name", &self.0.name);
         object.field("peerURLs", &nil_if_empty(&self.0.peer_urls));
         object.field("clientURLS", &nil_if_empty(&self.0.client_urls));

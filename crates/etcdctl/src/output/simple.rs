@@ -1,5 +1,6 @@
 //! The simple format.
 
+use ids::{ClusterId, MemberId};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::response_op::Response;
 use proto::mvccpb::KeyValue;
@@ -53,7 +54,8 @@ pub fn render(answer: Answer<'_>, hex: bool, value_only: bool) -> Rendered {
             page.line(&format!("Downgrade {action} success, cluster version {version}"));
         }
         Answer::MoveLeader { from, to, .. } => {
-            page.line(&format!("Leadership transferred from {from:x} to {to:x}"));
+            let (from, to) = (MemberId(from), MemberId(to));
+            page.line(&format!("Leadership transferred from {from} to {to}"));
         }
     }
     Rendered::from(page.out)
@@ -160,7 +162,8 @@ impl Page {
     }
 
     fn member(&mut self, id: u64, verb: &str, of: Option<&pb::ResponseHeader>) {
-        self.line(&format!("Member {id:16x} {verb} cluster {:16x}", header(of).cluster_id));
+        let (id, cluster_id) = (MemberId(id), ClusterId(header(of).cluster_id));
+        self.line(&format!("Member {id:16} {verb} cluster {cluster_id:16}"));
     }
 
     fn alarms(&mut self, response: &pb::AlarmResponse) {

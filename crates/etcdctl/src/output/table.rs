@@ -1,6 +1,7 @@
 //! The table format, and the rows that the simple format shares with it.
 
 use gotext::format_table;
+use ids::MemberId;
 use proto::etcdserverpb as pb;
 
 use super::Answer;
@@ -53,7 +54,7 @@ pub(super) fn member_rows(response: &pb::MemberListResponse) -> Vec<Vec<String>>
     let row = |member: &pb::Member| {
         let status = if member.name.is_empty() { "unstarted" } else { "started" };
         vec![
-            format!("{:x}", member.id),
+            MemberId(member.id).to_string(),
             status.to_owned(),
             member.name.clone(),
             member.peer_urls.join(","),
@@ -81,7 +82,7 @@ pub(super) fn status_rows(list: &[(String, pb::StatusResponse)]) -> Vec<Vec<Stri
         let member = super::header(status.header.as_ref()).member_id;
         vec![
             endpoint.clone(),
-            format!("{member:x}"),
+            MemberId(member).to_string(),
             status.version.clone(),
             gotext::format_bytes(u64::try_from(status.db_size).unwrap_or(0)),
             (status.leader == member).to_string(),

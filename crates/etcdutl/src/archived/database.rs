@@ -52,7 +52,7 @@ impl Database {
     /// Returns the id of the cluster that wrote the backup. A snapshot file does not have it.
     #[must_use]
     pub fn cluster_id(&self) -> Option<u64> {
-        self.manifest.as_ref().map(|manifest| manifest.cluster_id)
+        self.manifest.as_ref().map(|manifest| manifest.cluster_id.0)
     }
 
     /// Returns the backup's [`backup_format::HistoryIds`]. A snapshot file has none.
@@ -90,7 +90,7 @@ pub fn database_at(
         };
         let mut archive = Archive::open(source, flags, RESTORE_RETRY_TIMEOUT)?;
         if let (Some(cluster_id), None) = (cluster_id, archive.chain) {
-            archive.catalog.prefer_cluster(cluster_id);
+            archive.catalog.prefer_cluster(ids::ClusterId(cluster_id));
         }
         let plan = plan(&mut archive, target)?;
         let replay =

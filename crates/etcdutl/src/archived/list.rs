@@ -189,7 +189,7 @@ impl Listing<'_> {
             json!({
                 "chain": manifest.chain.to_string(),
                 "timeline": chain.timeline,
-                "clusterId": format!("{:x}", manifest.cluster_id),
+                "clusterId": manifest.cluster_id.to_string(),
                 "member": manifest.member_name,
                 "version": manifest.version,
                 "from": point_json(chain.start()),
@@ -248,7 +248,7 @@ fn row(chain: &Chain) -> Vec<String> {
     vec![
         manifest.chain.to_string(),
         chain.timeline.to_string(),
-        format!("{:x}", manifest.cluster_id),
+        manifest.cluster_id.to_string(),
         // The name comes from the store, and must not control the terminal.
         manifest.member_name.escape_debug().to_string(),
         revisions,

@@ -133,7 +133,7 @@ struct Report<'p> {
     point: Point,
     revision_bump: i64,
     new_revision: i64,
-    cluster_id: u64,
+    cluster_id: ids::ClusterId,
 }
 
 impl Report<'_> {
@@ -146,7 +146,7 @@ impl Report<'_> {
     fn text(&self, member_count: usize) -> String {
         let Self { plan, point, new_revision, cluster_id, .. } = self;
         let mut text = format!(
-            "Restored {point} from backup {}.\nThe new cluster {cluster_id:x} starts at revision {new_revision}.\n",
+            "Restored {point} from backup {}.\nThe new cluster {cluster_id} starts at revision {new_revision}.\n",
             plan.manifest.chain
         );
         if member_count > 1 {
@@ -160,7 +160,7 @@ impl Report<'_> {
             "chain": self.plan.manifest.chain.to_string(),
             "point": point_json(self.point),
             "newRevision": self.new_revision,
-            "clusterId": format!("{:x}", self.cluster_id),
+            "clusterId": self.cluster_id.to_string(),
             "flags": self.flags(),
         });
         format!("{document}\n")

@@ -72,7 +72,7 @@ pub(super) fn describe(archive: &Archive, plan: &Plan, format: Format) -> String
             "target": target.to_string(),
             "chain": manifest.chain.to_string(),
             "timeline": timeline,
-            "sourceClusterId": format!("{:x}", manifest.cluster_id),
+            "sourceClusterId": manifest.cluster_id.to_string(),
             "from": point_json(manifest.point),
             "logEnd": point_json(end),
             "segments": segments.len(),
@@ -88,13 +88,13 @@ pub(super) fn describe(archive: &Archive, plan: &Plan, format: Format) -> String
         count => format!("{count} segments, which reach {end}"),
     };
     format!(
-        "Target: {target}\nChain:  {}, of timeline {timeline} and cluster {:x}\nBackup: {}, {} to download, {} on disk\nLog:    {log}\n\
+        "Target: {target}\nChain:  {}, of timeline {timeline} and cluster {}\nBackup: {}, {} to download, {} on disk\nLog:    {log}\n\
          Dry run: nothing was downloaded or written.\n",
         manifest.chain,
         manifest.cluster_id,
         manifest.point,
         gotext::format_bytes(manifest.stored_bytes()),
-        gotext::format_bytes(manifest.size_bytes),
+        gotext::format_bytes(manifest.size_bytes)
     )
 }
 

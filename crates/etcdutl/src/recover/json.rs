@@ -1,6 +1,7 @@
 //! The report of `recover` for scripts. Ids are hexadecimal strings, as `etcdctl` takes them.
 
 use bootstrap::quorum_loss::{Content, Loss, UncertainWrite};
+use ids::{ClusterId, MemberId};
 use machine::Member;
 use serde_json::{Value, json};
 
@@ -22,7 +23,7 @@ pub(super) fn render(report: &Report<'_>) -> String {
         json!({ "directory": report.path(*source), "first": entries.start(), "last": entries.end() })
     });
     let alarms = recovery.alarms.iter().map(|alarm| {
-        json!({ "alarm": machine::alarm_name(alarm.alarm), "memberId": hex(alarm.member_id) })
+        json!({ "alarm": machine::alarm_name(alarm.alarm), "memberId": MemberId(alarm.member_id).to_string() })
     });
     let commands = match report.is_dry_run() {
         true => vec![report.write_command()],
@@ -32,7 +33,7 @@ pub(super) fn render(report: &Report<'_>) -> String {
     let written = recovery.founding.as_ref().filter(|_| !report.is_dry_run());
     let new_cluster = written.map(|founding| {
         json!({
-            "clusterId": hex(founding.cluster_id),
+            "clusterId": founding.cluster_id.to_string(),
             "member": report.new_member().map(member),
             "revision": report.new_revision(),
         })
@@ -45,7 +46,7 @@ pub(super) fn render(report: &Report<'_>) -> String {
     });
     let all = json!({
         "dryRun": report.is_dry_run(),
-        "clusterId": report.cluster_id.map(hex),
+        "clusterId": report.cluster_id.map(|id| ClusterId(id).to_string()),
         "version": recovery.version.major_minor(),
         "members": list(recovery.members.iter().map(member)),
         "directories": list(report.contents.iter().map(directory)),
@@ -57,7 +58,7 @@ pub(super) fn render(report: &Report<'_>) -> String {
         "loss": loss,
         "missingEntries": missing,
         "backups": backups,
-        "unreadVoters": list(recovery.unread_voters.iter().map(|id| hex(*id).into())),
+        "unreadVoters": list(recovery.unread_voters.iter().map(|id| MemberId(*id).to_string().into())),
         "uncertainWrites": list(recovery.uncertain.iter().map(write)),
         "uncertainWritesKept": !report.options.committed_only,
         "alarms": list(alarms),
@@ -77,7 +78,7 @@ fn directory(content: &Content) -> Value {
         .map(|last| json!({ "index": last.index, "term": last.term, "commit": content.commit }));
     json!({
         "path": content.path.display().to_string(),
-        "memberId": content.member_id.map(hex),
+        "memberId": content.member_id.map(|id| MemberId(id).to_string()),
         "database": database,
         "wal": wal,
         "hasReplacedEntries": content.has_replaced_entries,
@@ -87,7 +88,7 @@ fn directory(content: &Content) -> Value {
 
 fn member(member: &Member) -> Value {
     let Member { id, name, peer_urls, is_learner, .. } = member;
-    json!({ "id": hex(*id), "name": name, "peerURLs": peer_urls, "isLearner": is_learner })
+    json!({ "id": MemberId(*id).to_string(), "name": name, "peerURLs": peer_urls, "isLearner": is_learner })
 }
 
 fn write(write: &UncertainWrite) -> Value {
@@ -97,8 +98,4 @@ fn write(write: &UncertainWrite) -> Value {
 
 fn list(values: impl Iterator<Item = Value>) -> Value {
     values.collect()
-}
-
-fn hex(id: u64) -> String {
-    format!("{id:x}")
 }

@@ -253,7 +253,7 @@ impl Report<'_> {
     fn name(&self, id: u64) -> String {
         match self.old_member(id).filter(|member| !member.name.is_empty()) {
             Some(member) => describe::plain(member.name.as_bytes()),
-            None => format!("{id:x}"),
+            None => ids::MemberId(id).to_string(),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The report of `recover` for an operator: the directories, the result, the possible loss, and the next commands.
 
 use bootstrap::quorum_loss::{Content, Loss};
+use ids::{ClusterId, MemberId};
 
 use super::{Report, describe_change};
 
@@ -19,13 +20,13 @@ fn directories(report: &Report<'_>) -> Vec<String> {
     let recovery = &report.recovery;
     let mut names: Vec<String> = recovery.members.iter().map(|old| report.name(old.id)).collect();
     names.sort();
-    let id = report.cluster_id.map(|id| format!(" {id:x}")).unwrap_or_default();
+    let id = report.cluster_id.map(|id| format!(" {}", ClusterId(id))).unwrap_or_default();
     let version = recovery.version.major_minor();
     let row = |content: &Content| {
         let member = content.member_id.map(|id| match report.old_member(id) {
             Some(old) if old.is_learner => format!("{} (learner)", report.name(id)),
             Some(_) => report.name(id),
-            None => format!("{id:x} (not a member)"),
+            None => format!("{} (not a member)", MemberId(id)),
         });
         let database = content
             .database
@@ -185,7 +186,7 @@ fn next_steps(report: &Report<'_>) -> Vec<String> {
     let mut lines = Vec::new();
     if let Some((founding, member)) = report.recovery.founding.as_ref().zip(report.new_member()) {
         lines.push(format!(
-            "Wrote {}: member {} at {}, alone in the new cluster {:x}.",
+            "Wrote {}: member {} at {}, alone in the new cluster {}.",
             report.flags.text("data-dir"),
             member.name,
             member.peer_urls.join(","),

@@ -203,7 +203,7 @@ fn snapshot_restore_gives_a_member_all_saved_keys() {
         let urls: Vec<_> = member.machine.membership().members().map(|m| &m.peer_urls).collect();
         assert_eq!(urls.len(), 2, "{urls:?}");
         assert_eq!(
-            member.machine.membership().member(member.member_id).unwrap().peer_urls,
+            member.machine.membership().member(member.member_id.0).unwrap().peer_urls,
             ["http://10.0.0.2:2380"]
         );
     }

@@ -17,6 +17,7 @@ mod wait;
 
 use std::collections::BTreeSet;
 
+use ids::{ClusterId, MemberId};
 use machine::Member;
 use serde::{Deserialize, Serialize};
 
@@ -136,12 +137,14 @@ pub fn survey(own: &Own, peers: &[Peer]) -> Result<Found, Wait> {
     for peer in others() {
         let Some((id, members)) = listed_cluster(peer, peers) else { continue };
         match foreign_trait(own, peer, members, peers).filter(|_| own.former_cluster != Some(id)) {
-            Some(why) => foreign = Some(Wait::Foreign { id, name: peer.name.clone(), why }),
+            Some(why) => {
+                foreign = Some(Wait::Foreign { id: ClusterId(id), name: peer.name.clone(), why })
+            }
             None => ids.extend([id]),
         }
     }
     if ids.len() > 1 {
-        let ids: Vec<String> = ids.iter().map(|id| format!("{id:x}")).collect();
+        let ids: Vec<String> = ids.iter().map(|id| ClusterId(*id).to_string()).collect();
         return Err(Wait::SeveralClusters(ids.join(", ")));
     }
     if let Some(&id) = ids.first() {
@@ -229,7 +232,8 @@ pub fn find_own_cluster(name: &str, id: u64, peers: &[Peer]) -> Result<Cluster, 
         })
         .collect();
     if running.is_empty() {
-        return Err(Wait::NoQuorum(format!("no peer responds as a member of cluster {id:x}")));
+        let id = ClusterId(id);
+        return Err(Wait::NoQuorum(format!("no peer responds as a member of cluster {id}")));
     }
     let is_empty = |row: &Member| {
         peers.iter().any(|peer| matches!(peer.reply, Reply::Waiting(_)) && has_url(row, &peer.urls))
@@ -264,13 +268,14 @@ pub fn next_change(
 ) -> Result<Change, Wait> {
     let is_former = |row: &Member| has_url(row, &own.peer_urls);
     if let Some(row) = members.iter().find(|row| row.name == own.greeting.name && !is_former(row)) {
-        return Err(Wait::NameTaken { id: row.id, urls: row.peer_urls.join(",") });
+        return Err(Wait::NameTaken { id: MemberId(row.id), urls: row.peer_urls.join(",") });
     }
     // The cluster would refuse too, but only after the request has gone through raft, where it can displace that learner's promotion.
     let learners: Vec<&Member> =
         members.iter().filter(|row| row.is_learner && !is_former(row)).collect();
     if let Some(row) = learners.first().filter(|_| learners.len() >= own.learners_max) {
-        return Err(Wait::OtherLearner(format!("{:x} ({})", row.id, row.peer_urls.join(","))));
+        let (id, urls) = (MemberId(row.id), row.peer_urls.join(","));
+        return Err(Wait::OtherLearner(format!("{id} ({urls})")));
     }
     let Some(former) = members.iter().find(|row| is_former(row)) else { return Ok(Change::Add) };
     check_removal(former, cluster, members, dials).map(|()| Change::Remove(former.id))
@@ -284,14 +289,14 @@ fn check_removal(
 ) -> Result<(), Wait> {
     let id = former.id;
     if cluster.statuses.iter().any(|status| status.connected_members.contains(&id)) {
-        return Err(Wait::FormerIsAlive(id));
+        return Err(Wait::FormerIsAlive(MemberId(id)));
     }
     let voters = || members.iter().filter(|row| !row.is_learner);
     let has_dialled = |row: &&Member| {
         dials.contains(&Dial { cluster_id: cluster.id, stream: Some((row.id, id)) })
     };
     if voters().filter(has_dialled).count() <= voters().count() / 2 {
-        return Err(Wait::NotDialled(id));
+        return Err(Wait::NotDialled(MemberId(id)));
     }
     let is_recent = |row: &&Member| {
         let mut statuses = cluster.statuses.iter();
@@ -300,7 +305,7 @@ fn check_removal(
     let recent: Vec<&str> = members.iter().filter(is_recent).map(|row| row.name.as_str()).collect();
     let size = members.iter().filter(|row| !row.is_learner || is_recent(row)).count();
     if !former.is_learner && !recent.is_empty() && 2 * (recent.len() + 1) > size {
-        return Err(Wait::TooManyReplacements { id, others: recent.join(", ") });
+        return Err(Wait::TooManyReplacements { id: MemberId(id), others: recent.join(", ") });
     }
     Ok(())
 }
@@ -316,7 +321,8 @@ fn check_has_no_data(own: &Greeting, peer: &Peer) -> Result<(), Wait> {
     let error = match &peer.reply {
         Reply::Silent(error) => error.clone(),
         Reply::Running { cluster_id, .. } => format!(
-            "it responds for cluster {cluster_id:x}, which has none of the peer URLs as --initial-cluster spells them"
+            "it responds for cluster {}, which has none of the peer URLs as --initial-cluster spells them",
+            ClusterId(*cluster_id)
         ),
         Reply::Waiting(other) if other.name != peer.name => {
             format!("{} responds at its URL", other.name)

@@ -8,6 +8,7 @@ mod view;
 use std::time::Duration;
 
 use address::Url;
+use ids::MemberId;
 
 use crate::fitness::LAG_MAX;
 pub use view::{Member, View};
@@ -286,8 +287,9 @@ fn add_new(view: &View, old: u64, new: &Identity, has_seen_old: bool) -> Step {
         return match view.members.iter().find(|member| new.matches(member)) {
             Some(other) => name_or_url_in_use(other),
             None if !has_seen_old && !voters.is_multiple_of(2) => Step::Refuse(format!(
-                "no member has the ID {old:x}; if it was removed already, add the new member with \
-                 `member add --learner` and run this command again"
+                "no member has the ID {}; if it was removed already, add the new member with \
+                 `member add --learner` and run this command again",
+                MemberId(old)
             )),
             None => Step::Change(Change::AddLearner(new.clone())),
         };
@@ -299,7 +301,8 @@ fn add_new(view: &View, old: u64, new: &Identity, has_seen_old: bool) -> Step {
         (false, None) => Step::Done,
         // The ID may be mistyped, so that this is still the old member.
         (false, Some(complaint)) => Step::Wait(format!(
-            "{complaint}; to replace that member, give its ID instead of {old:x}"
+            "{complaint}; to replace that member, give its ID instead of {}",
+            MemberId(old)
         )),
         (true, Some(complaint)) => Step::Wait(complaint),
         (true, None) if added.lag > LAG_MAX => {

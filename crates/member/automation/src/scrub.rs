@@ -51,7 +51,7 @@ impl Comparison {
 /// Formats member IDs for a message.
 #[must_use]
 pub fn names(ids: &[u64]) -> String {
-    ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", ")
+    ids.iter().map(|id| ids::MemberId(*id).to_string()).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

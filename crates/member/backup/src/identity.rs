@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use backup_format::{
     Catalog, Chain, ChainId, HistoryIds, KnownStore, Manifest, MemberState, Origin, StoreId, Time,
 };
+use ids::{ClusterId, MemberId};
 
 use super::{Peer, Settings, Survey};
 
@@ -13,8 +14,8 @@ const MISSES_MIN: u8 = 2;
 
 #[derive(Debug)]
 pub(super) struct Identity {
-    cluster_id: u64,
-    member_id: u64,
+    cluster_id: ClusterId,
+    member_id: MemberId,
     location: String,
     pub(super) history_ids: HistoryIds,
     pub(super) state: MemberState,

@@ -438,13 +438,13 @@ impl Backups {
             return;
         }
         let archivers = || peers.iter().filter(|peer| peer.is_archiving);
-        let (own_id, own_backup) = (self.settings.member_id, self.status.log_backup);
+        let (own_id, own_backup) = (self.settings.member_id.0, self.status.log_backup);
         let goes_on =
             |peer: &&Peer| (peer.log_backup.or(own_backup), own_id) > (own_backup, peer.id);
         if let Some(Peer { id, .. }) = archivers().find(goes_on)
             && self.chains.live().is_some()
         {
-            tracing::info!(member_id = format!("{id:x}"), "another member archives the log");
+            tracing::info!(member_id = %ids::MemberId(*id), "another member archives the log");
             self.chains.end_all();
         }
         let is_vacant = archivers().next().is_none() && self.chains.live().is_none();

@@ -44,7 +44,7 @@ impl Settings {
         let evidence = match peers.iter().find(encrypts_here) {
             _ if self.allows_plain_text || !self.recipients.is_empty() => return Ok(()),
             _ if has_encrypted => "the store has encrypted backups".to_owned(),
-            Some(peer) => format!("member {:x} encrypts its backups", peer.id),
+            Some(peer) => format!("member {} encrypts its backups", ids::MemberId(peer.id)),
             None => return Ok(()),
         };
         Err(format!(

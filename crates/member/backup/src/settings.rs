@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use backup_format::{HistoryIds, MemberState, RetentionRules};
+use ids::{ClusterId, MemberId};
 
 /// The settings of a member.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// Id of the cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// Id of this member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// Name of this member.
     pub member_name: String,
     /// The history ids in the member's data directory at its start.

@@ -144,7 +144,7 @@ impl Monitor {
         if self.jumped_at.is_none_or(|at| now - at >= JUMP_REPORTED_FOR) {
             let misdated = own.last().filter(|chain| chain.start().time.is_future(time));
             let evidence = misdated.map(|chain| {
-                format!("backup {} of member {:x} is dated in the future: that clock was ahead, or this one is behind", chain.id(), chain.manifest.member_id)
+                format!("backup {} of member {} is dated in the future: that clock was ahead, or this one is behind", chain.id(), chain.manifest.member_id)
             });
             self.report(Problem::Clock, evidence);
         }

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use ids::MemberId;
 use machine::{Fatal, Version};
 
 /// The reason why a member cannot be opened.
@@ -105,13 +106,13 @@ pub enum Error {
     },
     /// `--force-new-cluster` for a member that was removed. Nothing was changed.
     #[error(
-        "member {member_id:x} was removed from its cluster, so --force-new-cluster cannot make it a member again; nothing was \
+        "member {member_id} was removed from its cluster, so --force-new-cluster cannot make it a member again; nothing was \
          changed. Use the directory of another member, or start a new cluster with this member's keys: etcdutl snapshot restore \
          {database} --skip-hash-check --data-dir NEW_DIRECTORY"
     )]
     ForcedRemoved {
         /// Id of the member.
-        member_id: u64,
+        member_id: MemberId,
         /// The database.
         database: PathBuf,
     },
@@ -207,7 +208,7 @@ pub enum Error {
 
 /// Formats ids as etcd does: hexadecimal.
 pub(crate) fn id_list(ids: &[u64]) -> String {
-    ids.iter().map(|id| format!("{id:x}")).collect::<Vec<_>>().join(", ")
+    ids.iter().map(|id| MemberId(*id).to_string()).collect::<Vec<_>>().join(", ")
 }
 
 impl From<Fatal> for Error {

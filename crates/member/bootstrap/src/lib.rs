@@ -64,6 +64,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ids::{ClusterId, MemberId};
 use machine::bootstrap::Founding;
 use machine::{Committed, Machine, Version};
 use prost::Message as _;
@@ -163,9 +164,9 @@ pub enum Beginning {
     /// Join an existing cluster. The leader sends the member everything else.
     Join {
         /// Id of the cluster.
-        cluster_id: u64,
+        cluster_id: ClusterId,
         /// The id that this member got when it was added to the cluster.
-        member_id: u64,
+        member_id: MemberId,
     },
 }
 
@@ -183,9 +184,9 @@ pub struct FoundingOptions {
 /// The parts of an open member.
 pub struct Member {
     /// Id of the cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// Id of this member.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// The raft replica.
     pub replica: Replica,
     /// The state machine, with the content of the database. The replica will hand out the log's entries after the snapshot.
@@ -290,7 +291,7 @@ impl NewMember {
         let FoundingOptions { name, members, cluster_token } = match &options.beginning {
             Beginning::Found(founding) => founding,
             &Beginning::Join { cluster_id, member_id } => {
-                let metadata = Metadata { node_id: member_id, cluster_id };
+                let metadata = Metadata { node_id: member_id.0, cluster_id: cluster_id.0 };
                 return Ok(Self { metadata, bootstrap: Vec::new() });
             }
         };
@@ -300,7 +301,7 @@ impl NewMember {
             None => return Err(Error::NotNamed { name: name.clone() }),
         };
         Ok(Self {
-            metadata: Metadata { node_id, cluster_id: founding.cluster_id },
+            metadata: Metadata { node_id, cluster_id: founding.cluster_id.0 },
             bootstrap: founding
                 .contexts()
                 .map(|(id, context)| Peer { id: NodeId(id), context: Bytes::from(context) })

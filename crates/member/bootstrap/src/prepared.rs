@@ -2,6 +2,7 @@
 
 use backend::UnfinishedInstall;
 use bytes::Bytes;
+use ids::{ClusterId, MemberId};
 use machine::{Machine, Version};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
@@ -71,8 +72,8 @@ impl Prepared {
         };
         wal.enable_sync_markers(self.seed);
         Ok(Member {
-            cluster_id: metadata.cluster_id,
-            member_id: metadata.node_id,
+            cluster_id: ClusterId(metadata.cluster_id),
+            member_id: MemberId(metadata.node_id),
             replica: self.replica,
             machine,
             compaction: self.compaction,

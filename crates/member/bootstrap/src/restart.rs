@@ -247,7 +247,8 @@ impl Log {
         if recovery::is_removed(own, &self.snapshot)?
             || standalone::committed(own, &base.conf_state, entries, commit)?.0.was_removed(own)
         {
-            return Err(Error::ForcedRemoved { member_id: own, database: dirs.db_path() });
+            let member_id = ids::MemberId(own);
+            return Err(Error::ForcedRemoved { member_id, database: dirs.db_path() });
         }
         let wal = &mut self.repairs.wal;
         let forced = standalone::rewrite_log(wal, own, base, entries, hard_state, applied)?;

@@ -252,7 +252,7 @@ fn build(
     let founding_log = FoundingLog::new(&founding, options.version);
     let revisions = rewrite_rows(&dirs.snap, &founding, &founding_log, options.revision_bump)?;
     wal::snap::save(&dirs.snap, &founding_log.snapshot(&founding))?;
-    let metadata = Metadata { node_id: member_id, cluster_id: founding.cluster_id };
+    let metadata = Metadata { node_id: member_id, cluster_id: founding.cluster_id.0 };
     founding_log.write_log(&dirs.wal_parent, &dirs.wal_name, &metadata, &options.wal)?;
     if let Some(state) = &options.backup_state {
         let file = backend::OwnFile::BackupState;

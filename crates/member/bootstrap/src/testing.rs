@@ -84,7 +84,7 @@ pub(crate) fn entries(last: u64) -> Vec<raftpb::Entry> {
 pub(crate) fn write_log(disk: &SimDisk, name: &str, last: u64, commit: u64) -> u64 {
     let founding = founding();
     let node_id = founding.member(name).unwrap().id;
-    let metadata = Metadata { node_id, cluster_id: founding.cluster_id };
+    let metadata = Metadata { node_id, cluster_id: founding.cluster_id.0 };
     let dirs = dirs(disk);
     let metadata = Bytes::from(metadata.encode_to_vec());
     let mut wal =
@@ -99,7 +99,7 @@ pub(crate) fn write_log(disk: &SimDisk, name: &str, last: u64, commit: u64) -> u
 /// Creates the WAL of any member, with these committed entries.
 pub(crate) fn create_log(disk: &SimDisk, node_id: u64, entries: &[raftpb::Entry]) -> Wal {
     let dirs = dirs(disk);
-    let metadata = Metadata { node_id, cluster_id: founding().cluster_id }.encode_to_vec();
+    let metadata = Metadata { node_id, cluster_id: founding().cluster_id.0 }.encode_to_vec();
     let mut wal =
         Wal::create(&dirs.wal_parent, &dirs.wal_name, metadata.into(), &options(false).wal)
             .unwrap();

@@ -146,7 +146,7 @@ fn wal_that_is_missing_stops_start() {
         cluster_token: "token".to_owned(),
     }));
     let cluster_id = founding.cluster_id;
-    let join = |member_id| begin(Beginning::Join { cluster_id, member_id });
+    let join = |id| begin(Beginning::Join { cluster_id, member_id: MemberId(id) });
     let refused = |options: &Options| {
         let error = open(dirs(&disk), options).map(drop).unwrap_err();
         assert!(matches!(error, Error::LogMissing { applied: 8, .. }), "{error}");

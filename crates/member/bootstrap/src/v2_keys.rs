@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backend::schema::{lease, meta};
+use ids::MemberId;
 use machine::{Committed, EntrySubject, entry_subject, v2_request};
 use mvcc::Rules;
 use proto::etcdserverpb::RangeRequest;
@@ -149,10 +150,10 @@ pub fn read_v2_keys(dirs: &Dirs, now: Duration) -> Result<V2Keys, V2KeysError> {
 
 /// Counts a change of the members in the store's index, which requests may have as a condition.
 fn change_members(store: &mut Store, change: &raftpb::ConfChange) {
-    let member = format!("/0/members/{:x}", change.node_id);
+    let member = format!("/0/members/{}", MemberId(change.node_id));
     // A refused change has no effect on the index, as in etcd.
     let _ = if change.r#type == ConfChangeType::ConfChangeRemoveNode as i32 {
-        let removed = format!("/0/removed_members/{:x}", change.node_id);
+        let removed = format!("/0/removed_members/{}", MemberId(change.node_id));
         store
             .delete(&member, true, true, Duration::ZERO)
             .and_then(|_| store.create(&removed, Some(""), false, NEVER, Duration::ZERO))

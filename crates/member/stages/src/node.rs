@@ -443,11 +443,7 @@ impl<W> NodeLoop<W> {
             self.effects.push(Effect::Dropped { request_id: proposal.request_id });
         } else if let raft_driver::Input::Received(message) = proposal {
             // Its client gets a timeout, as after a message that the network lost.
-            tracing::warn!(
-                from = format!("{:x}", message.from.0),
-                bytes,
-                "dropped a forwarded proposal; too many proposals are waiting for the disk"
-            );
+            tracing::warn!(from = %message.from, bytes, "dropped a forwarded proposal; too many proposals are waiting for the disk");
         }
     }
 

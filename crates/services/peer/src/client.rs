@@ -16,6 +16,7 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use httpclient::{BodyError, SendError, read_body};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
+use ids::ClusterId;
 use inbound::descriptors::{Permit, Reserve};
 use locks::Mutex;
 use tokio::time::timeout;
@@ -78,7 +79,7 @@ impl<'a> Question<'a> {
 
     /// Creates the request for a member's hash at a revision. [`crate::answers::hash`] decodes the response.
     #[must_use]
-    pub fn hash(cluster_id: u64, revision: i64) -> Self {
+    pub fn hash(cluster_id: ClusterId, revision: i64) -> Self {
         let mut headers = cluster_header(cluster_id);
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
         let body = serde_json::json!({ "revision": revision }).to_string();
@@ -120,8 +121,8 @@ pub struct Answer {
 impl Answer {
     /// Returns the cluster of the member that has responded.
     #[must_use]
-    pub fn cluster_id(&self) -> Option<u64> {
-        id_header(&self.headers, CLUSTER_ID)
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        id_header(&self.headers, CLUSTER_ID).map(ClusterId)
     }
 }
 

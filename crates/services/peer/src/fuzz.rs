@@ -218,8 +218,8 @@ impl hyper::body::Body for InPieces {
 
 fn identity(member: NodeId) -> Identity {
     Identity {
-        cluster_id: CLUSTER,
-        member_id: member.0,
+        cluster_id: ids::ClusterId(CLUSTER),
+        member_id: member,
         server_version: "3.5.30".to_owned(),
         // No such socket exists, so dialling it fails without any use of the network.
         peer_urls: vec!["unix://localhost:1".to_owned()],

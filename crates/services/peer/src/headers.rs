@@ -3,6 +3,7 @@
 use std::fmt;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
+use ids::{ClusterId, MemberId};
 
 /// The caller's member id.
 pub(crate) const SERVER_FROM: HeaderName = HeaderName::from_static("x-server-from");
@@ -22,8 +23,8 @@ const OLDEST_CLUSTER: MajorMinor = MajorMinor { major: 3, minor: 0 };
 
 /// Returns the header that names a cluster.
 #[must_use]
-pub fn cluster_header(cluster_id: u64) -> HeaderMap {
-    let id = HeaderValue::try_from(format!("{cluster_id:x}"));
+pub fn cluster_header(cluster_id: ClusterId) -> HeaderMap {
+    let id = HeaderValue::try_from(cluster_id.to_string());
     id.into_iter().map(|id| (CLUSTER_ID, id)).collect()
 }
 
@@ -39,9 +40,9 @@ const VERSION_IF_MISSING: MajorMinor = MajorMinor { major: 2, minor: 0 };
 #[derive(Debug, Clone)]
 pub struct Identity {
     /// The cluster's id.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// This member's id.
-    pub member_id: u64,
+    pub member_id: MemberId,
     /// An etcd version, such as `3.5.30`. Peers use it to decide which streams and messages to send.
     pub server_version: String,
     /// This member's advertised peer URLs.
@@ -58,7 +59,7 @@ impl Identity {
                 headers.insert(name, value);
             }
         };
-        set(SERVER_FROM, &format!("{:x}", self.member_id));
+        set(SERVER_FROM, &self.member_id.to_string());
         set(MIN_CLUSTER_VERSION, &format!("{OLDEST_CLUSTER}.0"));
         set(PEER_URLS, &self.peer_urls.join(","));
         headers
@@ -97,7 +98,7 @@ impl Identity {
     /// Returns true if the caller belongs to this cluster. Every etcd member sends its cluster id, so a missing header does
     /// not match.
     pub(crate) fn is_same_cluster(&self, caller: &HeaderMap) -> bool {
-        text(caller, &CLUSTER_ID) == Some(format!("{:x}", self.cluster_id).as_str())
+        text(caller, &CLUSTER_ID) == Some(self.cluster_id.to_string().as_str())
     }
 
     /// Returns true if a member with these response headers supports this member's streams. All newer versions do.

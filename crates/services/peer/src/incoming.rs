@@ -72,11 +72,7 @@ impl Incoming {
         let mut not_admitted = 0_u64;
         loop {
             let next_try = Instant::now() + TRY_INTERVAL;
-            tracing::debug!(
-                from = format!("{:x}", self.shared.identity.member_id),
-                to = %self.peer,
-                "dial stream reader"
-            );
+            tracing::debug!(from = %self.shared.identity.member_id, to = %self.peer, "dial stream reader");
             match self.ask().await {
                 Ok(stream) => {
                     self.status.stream_opened();
@@ -100,12 +96,7 @@ impl Incoming {
                     } else if let AskError::Incompatible(_) = error
                         && let Some(count) = refusals.is_due()
                     {
-                        tracing::warn!(
-                            remote_peer_id = %self.peer,
-                            error = %error,
-                            count,
-                            "request sent was ignored by remote peer"
-                        );
+                        tracing::warn!(remote_peer_id = %self.peer, %error, count, "request sent was ignored by remote peer");
                     }
                     // Any response without a stream counts: it may come from another process at the peer's address.
                     self.status.failed(&channel, "dial", &error);
@@ -128,7 +119,7 @@ impl Incoming {
 
     async fn ask_at(&self, url: &Url) -> Result<Stream, AskError> {
         let path =
-            format!("/raft/stream/{}/{:x}", self.kind.segment(), self.shared.identity.member_id);
+            format!("/raft/stream/{}/{}", self.kind.segment(), self.shared.identity.member_id);
         let mut headers: HeaderMap = self.shared.request_headers.clone();
         if let Ok(to) = HeaderValue::from_str(&self.peer.to_string()) {
             headers.insert(RAFT_TO, to);
@@ -169,7 +160,7 @@ impl Incoming {
     async fn read(&self, stream: Stream) -> ReadError {
         tracing::info!(
             stream_reader_type = %self.kind,
-            local_member_id = format!("{:x}", self.shared.identity.member_id),
+            local_member_id = %self.shared.identity.member_id,
             remote_peer_id = %self.peer,
             "established TCP streaming connection with remote peer"
         );
@@ -181,7 +172,7 @@ impl Incoming {
         }
         tracing::warn!(
             stream_reader_type = %self.kind,
-            local_member_id = format!("{:x}", self.shared.identity.member_id),
+            local_member_id = %self.shared.identity.member_id,
             remote_peer_id = %self.peer,
             error = %ended,
             "lost TCP streaming connection with remote peer"
@@ -196,7 +187,7 @@ impl Incoming {
         body: BodyStart,
         last_read: &Arc<LastRead>,
     ) -> Result<Infallible, ReadError> {
-        let local = NodeId(self.shared.identity.member_id);
+        let local = self.shared.identity.member_id;
         let mut reader = StreamReader {
             socket: tls::Reader::new(socket)?,
             body: body.decoder,

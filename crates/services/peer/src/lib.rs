@@ -78,6 +78,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ids::MemberId;
 use locks::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 pub use address::{Url, UrlError};
@@ -202,7 +203,7 @@ impl Shared {
         if self.host.is_removed(message.from.0) {
             return Err(RejectReason::Removed);
         }
-        if message.to.0 != self.identity.member_id {
+        if message.to != self.identity.member_id {
             return Err(RejectReason::NotAddressee);
         }
         Ok(())
@@ -391,7 +392,8 @@ impl Transport {
     }
 
     fn add(&self, id: u64, urls: &[String], member_kind: MemberKind) {
-        if id == self.shared.identity.member_id {
+        let (local_member_id, remote_peer_id) = (self.shared.identity.member_id, MemberId(id));
+        if remote_peer_id == local_member_id {
             return;
         }
         let mut known = self.write();
@@ -404,7 +406,7 @@ impl Transport {
         let parsed = match Urls::parse(urls) {
             Ok(parsed) => parsed,
             Err(error) => {
-                tracing::warn!(remote_peer_id = format!("{id:x}"), error = %error, "ignored invalid peer URLs of member");
+                tracing::warn!(%remote_peer_id, error = %error, "ignored invalid peer URLs of member");
                 return;
             }
         };
@@ -418,12 +420,7 @@ impl Transport {
             MemberKind::Remote => (&mut known.remotes, "added new remote peer"),
         };
         members.insert(id, remote);
-        tracing::info!(
-            local_member_id = format!("{:x}", self.shared.identity.member_id),
-            remote_peer_id = format!("{id:x}"),
-            remote_peer_urls = ?log_format::url_texts(urls),
-            "{message}"
-        );
+        tracing::info!(%local_member_id, %remote_peer_id, remote_peer_urls = ?log_format::url_texts(urls), "{message}");
         if matches!(member_kind, MemberKind::Peer)
             && let Some(remote) = known.remotes.remove(&id)
         {
@@ -436,13 +433,13 @@ impl Transport {
         let Some(peer) = self.read().get(id).cloned() else { return };
         match peer.urls.update(urls) {
             Ok(()) => tracing::info!(
-                local_member_id = format!("{:x}", self.shared.identity.member_id),
-                updated_remote_peer_id = format!("{id:x}"),
+                local_member_id = %self.shared.identity.member_id,
+                updated_remote_peer_id = %MemberId(id),
                 updated_remote_peer_urls = ?log_format::url_texts(urls),
                 "updated remote peer"
             ),
             Err(error) => {
-                tracing::warn!(remote_peer_id = format!("{id:x}"), error = %error, "ignored invalid peer URLs of member");
+                tracing::warn!(remote_peer_id = %MemberId(id), error = %error, "ignored invalid peer URLs of member");
             }
         }
     }
@@ -452,13 +449,10 @@ impl Transport {
         let mut known = self.write();
         let removed = [known.peers.remove(&id), known.remotes.remove(&id)];
         drop(known);
+        let local_member_id = self.shared.identity.member_id;
         for remote in removed.into_iter().flatten() {
             remote.stop();
-            tracing::info!(
-                local_member_id = format!("{:x}", self.shared.identity.member_id),
-                removed_remote_peer_id = format!("{id:x}"),
-                "removed remote peer"
-            );
+            tracing::info!(%local_member_id, removed_remote_peer_id = %MemberId(id), "removed remote peer");
         }
     }
 

@@ -129,10 +129,6 @@ impl Outgoing {
         self.status.failed(&self.kind.to_string(), "write", &"the connection was closed");
         // Messages already written to the socket may be lost too, so report this even if the queue is empty.
         self.host.unreachable(self.peer);
-        tracing::warn!(
-            stream_writer_type = %self.kind,
-            remote_peer_id = %self.peer,
-            "lost TCP streaming connection with remote peer"
-        );
+        tracing::warn!(stream_writer_type = %self.kind, remote_peer_id = %self.peer, "lost TCP streaming connection with remote peer");
     }
 }

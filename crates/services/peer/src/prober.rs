@@ -129,7 +129,7 @@ enum ProbeError {
 /// Probes a single peer.
 #[derive(Debug)]
 pub(crate) struct Prober {
-    peer: String,
+    peer: ids::MemberId,
     urls: Arc<Urls>,
     status: Arc<Status>,
     shared: Arc<Shared>,
@@ -144,7 +144,8 @@ impl Prober {
         status: Arc<Status>,
         shared: Arc<Shared>,
     ) -> Self {
-        Self { peer: format!("{peer:x}"), urls, status, shared, health: Mutex::default() }
+        let peer = ids::MemberId(peer);
+        Self { peer, urls, status, shared, health: Mutex::default() }
     }
 
     /// Returns the results so far.
@@ -205,7 +206,7 @@ impl Prober {
         if !health.is_well {
             tracing::warn!(
                 round_tripper_name = ROUND_TRIPPER,
-                remote_peer_id = self.peer,
+                remote_peer_id = %self.peer,
                 rtt = ?health.round_trip,
                 error,
                 "prober detected unhealthy status"
@@ -214,7 +215,7 @@ impl Prober {
         if let Some(clock_drift) = health.high_drift() {
             tracing::warn!(
                 round_tripper_name = ROUND_TRIPPER,
-                remote_peer_id = self.peer,
+                remote_peer_id = %self.peer,
                 ?clock_drift,
                 rtt = ?health.round_trip,
                 error,

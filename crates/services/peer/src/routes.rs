@@ -18,6 +18,7 @@ use axum::routing::any;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
+use ids::MemberId;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
@@ -155,7 +156,7 @@ impl Transport {
                 tracing::warn!(
                     from,
                     count,
-                    local_member_cluster_id = format!("{:x}", identity.cluster_id),
+                    local_member_cluster_id = %identity.cluster_id,
                     remote_peer_cluster_id = theirs,
                     advice = "If you are restoring the cluster, first stop and restore the members that still have their earlier data. If both \
                               are restored, one has another point or token: stop the one that has served no writes that you need, move its data \
@@ -324,10 +325,7 @@ fn stream_checked(transport: &Transport, request: &Request) -> Result<Response, 
     let kind = StreamKind::from_segment(kind).ok_or_else(|| not_found("invalid path"))?;
     let from = parse_id(id).ok_or_else(|| not_found("invalid from"))?;
     if transport.shared.host.is_removed(from) {
-        tracing::warn!(
-            remote_peer_id_from = format!("{from:x}"),
-            "rejected stream from remote peer because it was removed"
-        );
+        tracing::warn!(remote_peer_id_from = %MemberId(from), "rejected stream from remote peer because it was removed");
         return Err(refuse(StatusCode::GONE, "removed member"));
     }
     let Some(peer) = transport.peer(from) else {
@@ -336,13 +334,13 @@ fn stream_checked(transport: &Transport, request: &Request) -> Result<Response, 
             transport.note_remote(from, urls);
         }
         tracing::warn!(
-            remote_peer_id_from = format!("{from:x}"),
-            remote_peer_id_stream_handler = format!("{:x}", transport.shared.identity.member_id),
+            remote_peer_id_from = %MemberId(from),
+            remote_peer_id_stream_handler = %transport.shared.identity.member_id,
             "failed to find remote peer in cluster"
         );
         return Err(not_found("error sender not found"));
     };
-    let to = format!("{:x}", transport.shared.identity.member_id);
+    let to = transport.shared.identity.member_id.to_string();
     if text(headers, &RAFT_TO) != Some(to.as_str()) {
         return Err(refuse(StatusCode::PRECONDITION_FAILED, "to field mismatch"));
     }

@@ -86,10 +86,10 @@ pub(crate) async fn receive(
         return Err(ReceiveError::WrongType);
     };
     let index = snapshot.metadata.index;
-    let local_member_id = format!("{:x}", shared.identity.member_id);
+    let local_member_id = shared.identity.member_id;
     let from = message.from;
     tracing::info!(
-        local_member_id,
+        %local_member_id,
         remote_snapshot_sender_id = %from,
         incoming_snapshot_index = index.0,
         incoming_snapshot_message_size_bytes = head_bytes,
@@ -139,7 +139,7 @@ pub(crate) async fn receive(
         Ok(db_bytes) => {
             peer.received_bytes.add(*db_bytes);
             tracing::info!(
-                local_member_id,
+                %local_member_id,
                 remote_snapshot_sender_id = %from,
                 incoming_snapshot_index = index.0,
                 incoming_snapshot_size_bytes = db_bytes,

@@ -81,13 +81,7 @@ impl Sending {
         let size = gotext::format_bytes(db_bytes);
         let raft::Body::Snapshot(snapshot) = &message.body else { return };
         let index = snapshot.metadata.index.0;
-        tracing::info!(
-            snapshot_index = index,
-            remote_peer_id = %to,
-            bytes = db_bytes,
-            size,
-            "sending database snapshot"
-        );
+        tracing::info!(snapshot_index = index, remote_peer_id = %to, bytes = db_bytes, size, "sending database snapshot");
         let status = Arc::clone(&self.status);
         let figures = &status.figures().snapshots_sent;
         let _under_way = figures.under_way.enter();
@@ -110,13 +104,7 @@ impl Sending {
                 figures.took.observe(start.elapsed());
                 status.figures().sent_bytes.add(db_bytes);
                 self.report.is_sent = true;
-                tracing::info!(
-                    snapshot_index = index,
-                    remote_peer_id = %to,
-                    bytes = db_bytes,
-                    size,
-                    "sent database snapshot"
-                );
+                tracing::info!(snapshot_index = index, remote_peer_id = %to, bytes = db_bytes, size, "sent database snapshot");
             }
             Err(error) => {
                 figures.failed.count();

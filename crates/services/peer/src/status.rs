@@ -64,7 +64,7 @@ impl State {
 #[derive(Debug)]
 pub(crate) struct Status {
     /// The peer's id in hexadecimal.
-    peer: String,
+    peer: ids::MemberId,
     /// The read timeout.
     silence_max: Duration,
     /// The gauge in `figures` is set under this lock too, so that both agree.
@@ -74,7 +74,8 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) fn new(peer: u64, silence_max: Duration, figures: Arc<PeerFigures>) -> Self {
-        Self { peer: format!("{peer:x}"), silence_max, state: Mutex::default(), figures }
+        let peer = ids::MemberId(peer);
+        Self { peer, silence_max, state: Mutex::default(), figures }
     }
 
     /// Returns the peer's metrics.
@@ -112,25 +113,16 @@ impl Status {
 
     fn succeed(&self, event: Event) {
         if self.update(event) {
-            tracing::info!(peer_id = self.peer, "peer became active");
+            tracing::info!(peer_id = %self.peer, "peer became active");
         }
     }
 
     fn fail(&self, event: Event, channel: &str, what: &str, error: &dyn Display) {
+        let peer_id = self.peer;
         if self.update(event) {
-            tracing::warn!(
-                peer_id = self.peer,
-                error = %error,
-                "peer became inactive (message send to peer failed): failed to {what} {} on {channel}",
-                self.peer,
-            );
+            tracing::warn!(%peer_id, %error, "peer became inactive (message send to peer failed): failed to {what} {peer_id} on {channel}");
         } else {
-            tracing::debug!(
-                peer_id = self.peer,
-                error = %error,
-                "failed to {what} {} on {channel}",
-                self.peer,
-            );
+            tracing::debug!(%peer_id, %error, "failed to {what} {peer_id} on {channel}");
         }
     }
 

@@ -5,17 +5,17 @@
 //!
 //! Upstream: `server/etcdserver/bootstrap.go`, `raft.go` (3.5.30).
 
+use ids::ClusterId;
 use prost::Message;
 use proto::raftpb;
 
-use crate::ids;
 use crate::membership::{ConfChangeContext, Member};
 
 /// A new cluster: its id, and its members in the order of their ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Founding {
     /// Id of the cluster.
-    pub cluster_id: u64,
+    pub cluster_id: ClusterId,
     /// The members.
     pub members: Vec<Member>,
 }
@@ -40,7 +40,8 @@ impl Founding {
             })
             .collect();
         members.sort_unstable_by_key(|member| member.id);
-        Self { cluster_id: ids::cluster_id(members.iter().map(|member| member.id)), members }
+        let cluster_id = ClusterId(ids::cluster_id(members.iter().map(|member| member.id)));
+        Self { cluster_id, members }
     }
 
     /// Returns the member of this name.

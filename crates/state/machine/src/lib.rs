@@ -58,7 +58,6 @@ pub use committed::{
     Committed, DecodedRequest, Payload, decode_request, is_auth_request, is_key_change,
 };
 pub use fatal::{Fatal, OpenError};
-pub use ids;
 pub use inspect::{EntrySubject, entry_subject, oldest_version, v2_request};
 pub use machine::{
     Machine, Options, Received, Replaced, SharedLessor, check_download, check_small_buckets,

@@ -10,7 +10,7 @@ pub struct Choice {
     /// Its timeline.
     pub timeline: usize,
     /// The cluster that wrote it.
-    pub cluster_id: u64,
+    pub cluster_id: ids::ClusterId,
     /// The state in its full backup.
     pub start: Point,
     /// Its last restorable point.
@@ -117,9 +117,7 @@ fn nearest(label: &str, points: &[Nearest]) -> String {
 
 fn list(choices: &[Choice]) -> String {
     let line = |Choice { chain, timeline, cluster_id, start, end }: &Choice| {
-        format!(
-            "\n  timeline {timeline}, cluster {cluster_id:x}, {start} to {end}: --chain {chain}"
-        )
+        format!("\n  timeline {timeline}, cluster {cluster_id}, {start} to {end}: --chain {chain}")
     };
     choices.iter().map(line).collect()
 }

@@ -1,6 +1,7 @@
 use std::fs;
 use std::path::Path;
 
+use ids::{ClusterId, MemberId};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -14,8 +15,8 @@ fn golden_archive_of_format_1_is_read_and_written_unchanged() {
     let snapshot = fs::read(folder.join(format!("{chain}.db"))).unwrap();
     let manifest = Manifest {
         chain,
-        cluster_id: 14_085_192_507_259_794_569,
-        member_id: 4_945_767_490_830_457_590,
+        cluster_id: ClusterId(14_085_192_507_259_794_569),
+        member_id: MemberId(4_945_767_490_830_457_590),
         member_name: "golden".to_owned(),
         version: "3.5.16".to_owned(),
         term: 2,

@@ -10,6 +10,7 @@ mod timeline;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use ids::{ClusterId, MemberId};
 use raft::{Entry, EntryKind, LogIndex, Term};
 use sha256::Sha256;
 
@@ -37,8 +38,8 @@ fn backup(cluster_id: u64, point: Point) -> (Manifest, Vec<u8>) {
     let snapshot = [b"database".as_slice(), &sha256].concat();
     let manifest = Manifest {
         chain: ChainId::new(point.time, point.index.wrapping_mul(31) ^ (cluster_id << 32)),
-        cluster_id,
-        member_id: 1,
+        cluster_id: ClusterId(cluster_id),
+        member_id: MemberId(1),
         member_name: "m1".to_owned(),
         version: "3.5.16".to_owned(),
         term: 2,

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use ids::MemberId;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -166,7 +167,7 @@ proptest! {
             let left = archive.ids();
             prop_assert!(left.contains(&new));
             for gone in before.chains.iter().filter(|chain| !left.contains(&chain.manifest.chain)) {
-                prop_assert_eq!(gone.manifest.cluster_id, cluster_id);
+                prop_assert_eq!(gone.manifest.cluster_id.0, cluster_id);
                 prop_assert!(gone.start().revision <= start.revision && left.len() >= keep);
             }
         }
@@ -179,7 +180,7 @@ fn log_that_was_resumed_after_a_takeover_is_kept() {
     let resumed = archive.chain(1, point(10, 10, 0), 5);
     archive.chain(1, point(20, 20, 10), 1);
     let newest = archive.chain(1, point(60, 60, 51), 0);
-    let manifest = Manifest { member_id: 2, ..backup(1, point(60, 60, 51)).0 };
+    let manifest = Manifest { member_id: MemberId(2), ..backup(1, point(60, 60, 51)).0 };
     archive.put(Name::Manifest(newest), manifest.encode());
     let retention = Retention { keep: 2, ..Retention::default() };
     let is_deleted = |now| {
@@ -196,7 +197,8 @@ fn log_that_has_just_begun_is_kept_until_another_one_replaces_it() {
         let [_, newest] =
             [(1, point(10, 10, 0)), (member_id, point(index, 10, 1))].map(|(member_id, start)| {
                 let id = archive.chain(1, start, 0);
-                let manifest = Manifest { member_id, writer, ..backup(1, start).0 };
+                let manifest =
+                    Manifest { member_id: MemberId(member_id), writer, ..backup(1, start).0 };
                 archive.put(Name::Manifest(id), manifest.encode());
                 id
             });

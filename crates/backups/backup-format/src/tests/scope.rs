@@ -20,7 +20,7 @@ fn number_of_listed_logs_does_not_grow_with_the_archive() {
     }
     let (overview, listed) = archive.list(Scope::Overview, now);
     assert_eq!(
-        (listed, archive.list(Scope::Survey(1), now).1, overview.gaps()),
+        (listed, archive.list(Scope::Survey(ClusterId(1)), now).1, overview.gaps()),
         (8, 8, all.gaps())
     );
     assert!(

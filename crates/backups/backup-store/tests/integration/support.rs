@@ -6,6 +6,7 @@ use std::path::Path;
 use backup_format::{ChainId, Manifest, Name, Point, Retention, SegmentBuilder, Target, Time};
 use backup_store::{BlockingStore, Error, Identities, Location, Options, Store};
 use bytes::Bytes;
+use ids::{ClusterId, MemberId};
 use raft::{Entry, LogIndex};
 use sha256::Sha256;
 
@@ -17,8 +18,8 @@ pub(crate) fn backup(number: u64, len: usize) -> (Manifest, Cursor<Vec<u8>>) {
     let time = Time(1_698_254_000_000 + number * 3_600_000);
     let manifest = Manifest {
         chain: ChainId::new(time, number),
-        cluster_id: 1,
-        member_id: 1,
+        cluster_id: ClusterId(1),
+        member_id: MemberId(1),
         member_name: "m1".to_owned(),
         version: "3.5.16".to_owned(),
         term: 2,

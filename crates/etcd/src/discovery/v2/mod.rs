@@ -98,7 +98,7 @@ impl Session {
     ) -> Result<Self, Error> {
         let url = HttpUrl::parse(&service.url).map_err(Error::Url)?;
         let http_client = HttpClient::new(proxy(&service.proxy)?).map_err(Error::Tls)?;
-        let own_id = format!("{own_id:x}");
+        let own_id = ids::MemberId(own_id).to_string();
         Ok(Self {
             origin: url.origin(),
             directory: url.path_below(&[]),

@@ -4,6 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use client::{Address, Client, Code, Endpoint};
 use diagnosis::{Certificate, Facts, MemberInfo, PeerFacts, QUOTA_SETTING};
+use ids::{ClusterId, MemberId};
 use proto::etcdserverpb::StatusResponse;
 
 use crate::commands::operations::decode;
@@ -177,7 +178,7 @@ async fn from_status(globals: &Globals, endpoint: &str) -> client::Result<Facts>
     let mut facts = status_facts(&status);
     if !status.is_learner {
         let info = |member: proto::etcdserverpb::Member| MemberInfo {
-            id: format!("{:x}", member.id),
+            id: MemberId(member.id).to_string(),
             name: member.name,
             is_learner: member.is_learner,
             client_urls: member.client_urls,
@@ -193,8 +194,8 @@ fn status_facts(status: &StatusResponse) -> Facts {
     let quota = (status.db_size_quota > 0)
         .then(|| (QUOTA_SETTING.to_owned(), status.db_size_quota.to_string()));
     Facts {
-        id: format!("{:x}", header.member_id),
-        cluster_id: format!("{:x}", header.cluster_id),
+        id: MemberId(header.member_id).to_string(),
+        cluster_id: ClusterId(header.cluster_id).to_string(),
         version: status.version.clone(),
         has_leader: status.leader != 0,
         is_leader: status.leader == header.member_id,
@@ -214,5 +215,5 @@ fn status_facts(status: &StatusResponse) -> Facts {
 fn alarm(error: &str) -> Option<(String, String)> {
     let field = |name| error.split_whitespace().find_map(|field| field.strip_prefix(name));
     let id: u64 = field("memberID:").map_or(Some(0), |id| id.parse().ok())?;
-    Some((format!("{id:x}"), field("alarm:")?.to_owned()))
+    Some((MemberId(id).to_string(), field("alarm:")?.to_owned()))
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use automation::reconfigure::{Change, DAMAGED, Member, View};
 use client::{Client, Code};
+use ids::ClusterId;
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{self as pb, MemberAddRequest, StatusResponse};
 use rpc::errors::Error as Etcd;
@@ -223,7 +224,9 @@ impl<'g> Cluster<'g> {
             let expected = *self.id.get_or_insert(*cluster_id);
             if *cluster_id != expected {
                 return Err(Error::Fatal(format!(
-                    "the endpoints belong to different clusters: {url} is in {cluster_id:x}, not in {expected:x}"
+                    "the endpoints belong to different clusters: {url} is in {}, not in {}",
+                    ClusterId(*cluster_id),
+                    ClusterId(expected)
                 )));
             }
         }

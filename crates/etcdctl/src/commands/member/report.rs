@@ -2,6 +2,7 @@
 //! waiting on standard error.
 
 use automation::reconfigure::{Change, Identity, Member, View};
+use ids::MemberId;
 use serde_json::{Map, Value, json};
 
 use super::{environment_text, variables_of_new_member};
@@ -41,7 +42,7 @@ impl Report {
             &Change::Disarm(id) => {
                 let verb = if self.is_dry_run { "Would clear" } else { "Cleared" };
                 let member = member_json(&Member { id, ..Member::default() });
-                let text = format!("{verb} the alarms of the removed member {id:x}");
+                let text = format!("{verb} the alarms of the removed member {}", MemberId(id));
                 return self.print(&text, json!({ "event": "disarm", "member": member }));
             }
             Change::AddLearner(new) => {
@@ -110,7 +111,7 @@ impl Report {
 /// The ID is hexadecimal, as other commands take it. Many JSON parsers would round a 64-bit number.
 fn member_json(member: &Member) -> Value {
     json!({
-        "ID": (member.id != 0).then(|| format!("{:x}", member.id)),
+        "ID": (member.id != 0).then(|| MemberId(member.id).to_string()),
         "name": member.name,
         "peerURLs": member.peer_urls,
         "isLearner": member.is_learner,

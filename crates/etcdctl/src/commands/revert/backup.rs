@@ -89,7 +89,8 @@ impl Origin {
     fn difference_from(&self, cluster: &Self) -> Option<String> {
         match self.cluster_id.zip(cluster.cluster_id) {
             Some((theirs, ours)) if theirs != ours => {
-                return Some(format!("its cluster id is {theirs:x}, not {ours:x}"));
+                let [theirs, ours] = [theirs, ours].map(ids::ClusterId);
+                return Some(format!("its cluster id is {theirs}, not {ours}"));
             }
             None if !self.member_ids.iter().any(|id| cluster.member_ids.contains(id)) => {
                 return Some("it has none of the cluster's current members".to_owned());

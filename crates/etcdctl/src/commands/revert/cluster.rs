@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::Client;
+use ids::ClusterId;
 use proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use rpc::errors::Error as Etcd;
 use tokio::time::Instant;
@@ -49,8 +50,9 @@ impl Cluster {
     pub(super) fn check(&self, header: Option<&ResponseHeader>) -> Result<(), String> {
         match header.map(|header| header.cluster_id) {
             Some(id) if id != self.id => Err(format!(
-                "the endpoints belong to different clusters, {:x} and {id:x}: check --endpoints",
-                self.id
+                "the endpoints belong to different clusters, {} and {}: check --endpoints",
+                ClusterId(self.id),
+                ClusterId(id)
             )),
             Some(_) | None => Ok(()),
         }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use backup_format::{ChainId, Manifest, Name, Point, SegmentBuilder, Time};
+use ids::{ClusterId, MemberId};
 use machine::{Committed, Machine};
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
@@ -45,8 +46,8 @@ fn write_chain(folder: &TempDir, cluster_id: u64, start: u64, segments: u64) -> 
     let chain = ChainId::new(point(start).time, cluster_id);
     let manifest = Manifest {
         chain,
-        cluster_id,
-        member_id: 1,
+        cluster_id: ClusterId(cluster_id),
+        member_id: MemberId(1),
         member_name: "m1".to_owned(),
         version: machine.version().to_string(),
         term: 2,
@@ -95,7 +96,7 @@ fn restore(folder: &TempDir, flags: &str) -> (Value, i64, usize) {
     let path = folder.path().join("d/member");
     let member = open(&path, &path, "wal");
     let report: Value = serde_json::from_str(&out).unwrap();
-    assert_eq!(report["clusterId"], format!("{:x}", member.cluster_id));
+    assert_eq!(report["clusterId"], format!("{:x}", member.cluster_id.0));
     assert_eq!(report["newRevision"], member.machine.revision());
     let keys = rows(&member.backend.view()).iter().filter(|(_, row)| !row.is_empty()).count();
     fs::remove_dir_all(folder.path().join("d")).unwrap();
@@ -418,7 +419,7 @@ fn prune_and_delete_keep_a_log_that_has_no_objects_yet_and_say_so() {
         let backup = write_chain(&folder, 1, start, 0).remove(0);
         change_manifest(&backup, |manifest| {
             manifest.writer = Some(backup_format::Writer { archives_log, ..Default::default() });
-            (manifest.member_id, manifest.point.time) = (start, now);
+            (manifest.member_id, manifest.point.time) = (MemberId(start), now);
         });
         backup
     });

@@ -56,7 +56,7 @@ impl Dials {
     /// Makes the last check before a bootstrap.
     pub fn check_none(&self, now: Duration) -> Result<(), Wait> {
         match self.recent(now).first() {
-            Some(dial) => Err(Wait::Dialled(dial.cluster_id)),
+            Some(dial) => Err(Wait::Dialled(ids::ClusterId(dial.cluster_id))),
             None if now < 2 * self.election => Err(Wait::Listening),
             None => Ok(()),
         }

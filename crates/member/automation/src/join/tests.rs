@@ -1,5 +1,6 @@
 //! Tests of the decisions: all combinations of responses, and a seeded simulation of members that are killed at any step.
 
+use ids::MemberId;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -80,14 +81,17 @@ fn former_self_is_removed_only_with_evidence_and_room_for_its_replacement() {
         (own(0, 0), vec![row(0, 5, false), row(1, 6, false), row(2, 7, false)]);
     let dial = |cluster_id, from| Dial { cluster_id, stream: Some((from, 5)) };
     let after = |dials: &[Dial]| next_change(&own, &cluster_with(Vec::new()), &members, dials);
-    assert_eq!(after(&[dial(1, 6), dial(2, 7)]), Err(Wait::NotDialled(5)));
+    assert_eq!(after(&[dial(1, 6), dial(2, 7)]), Err(Wait::NotDialled(MemberId(5))));
     assert_eq!(after(&[dial(1, 6), dial(1, 7)]), Ok(Change::Remove(5)));
 
     let peer = MemberStatus { member_id: Some(6), ..MemberStatus::default() };
     let connected = MemberStatus { connected_members: vec![5, 6], ..peer.clone() };
-    assert_eq!(change_when_dialled(&own, &members, vec![connected]), Err(Wait::FormerIsAlive(5)));
+    assert_eq!(
+        change_when_dialled(&own, &members, vec![connected]),
+        Err(Wait::FormerIsAlive(MemberId(5)))
+    );
     let recent = vec![MemberStatus { is_recent_replacement: true, ..peer }];
-    let limited = Wait::TooManyReplacements { id: 5, others: "m1".to_owned() };
+    let limited = Wait::TooManyReplacements { id: MemberId(5), others: "m1".to_owned() };
     assert_eq!(change_when_dialled(&own, &members, recent.clone()), Err(limited));
     members.extend([row(3, 8, false), row(4, 9, false)]);
     assert_eq!(change_when_dialled(&own, &members, recent), Ok(Change::Remove(5)));
@@ -164,7 +168,7 @@ fn auto_join_removes_no_member_that_may_be_alive() {
     }
     let elsewhere = Member { peer_urls: vec![url(9)], ..row(0, 5, false) };
     let change = change_when_dialled(&own(0, 0), &[elsewhere, row(1, 6, false)], Vec::new());
-    assert_eq!(change, Err(Wait::NameTaken { id: 5, urls: url(9) }));
+    assert_eq!(change, Err(Wait::NameTaken { id: MemberId(5), urls: url(9) }));
 }
 
 #[test]

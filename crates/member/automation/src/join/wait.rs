@@ -1,29 +1,31 @@
 //! The reasons why `--auto-join` waits.
 
+use ids::{ClusterId, MemberId};
+
 /// Why the member cannot go on yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message describes its variant")]
 pub enum Wait {
     #[error(
-        "cluster {id:x} responds at the URL of {name}, but {why}. If that is the right cluster, correct --initial-cluster and \
+        "cluster {id} responds at the URL of {name}, but {why}. If that is the right cluster, correct --initial-cluster and \
          --initial-cluster-token; otherwise correct that URL"
     )]
-    Foreign { id: u64, name: String, why: &'static str },
+    Foreign { id: ClusterId, name: String, why: &'static str },
     #[error(
-        "member {0:x} has this member's peer URL, and other members are connected to it. If this machine is a clone, give it its own name \
+        "member {0} has this member's peer URL, and other members are connected to it. If this machine is a clone, give it its own name \
          and URL"
     )]
-    FormerIsAlive(u64),
+    FormerIsAlive(MemberId),
     #[error(
-        "member {0:x} has this member's peer URL, but a majority has not dialled this process there. If this lasts, check DNS and \
-         firewalls, and that this machine is no clone. If that member is gone for good, run `etcdctl member remove {0:x}`"
+        "member {0} has this member's peer URL, but a majority has not dialled this process there. If this lasts, check DNS and \
+         firewalls, and that this machine is no clone. If that member is gone for good, run `etcdctl member remove {0}`"
     )]
-    NotDialled(u64),
+    NotDialled(MemberId),
     #[error(
         "other voters ({others}) have replaced themselves within --auto-join-replace-interval. Check that the data volumes are mounted. To \
-         replace this member now, run `etcdctl member remove {id:x}`"
+         replace this member now, run `etcdctl member remove {id}`"
     )]
-    TooManyReplacements { id: u64, others: String },
+    TooManyReplacements { id: MemberId, others: String },
     #[error("this learner is not promoted, because {0}")]
     Unfit(&'static str),
     #[error(
@@ -36,10 +38,10 @@ pub enum Wait {
     )]
     Duplicate,
     #[error(
-        "member {id:x} has this member's name, but the peer URLs {urls}. Choose another name or, if that member is gone for good, run \
-         `etcdctl member remove {id:x}`"
+        "member {id} has this member's name, but the peer URLs {urls}. Choose another name or, if that member is gone for good, run \
+         `etcdctl member remove {id}`"
     )]
-    NameTaken { id: u64, urls: String },
+    NameTaken { id: MemberId, urls: String },
     #[error(
         "no running cluster was found, and {name} may have its data: {error}. A new cluster is bootstrapped only when all members of \
          --initial-cluster run with --auto-join and have no data"
@@ -56,10 +58,10 @@ pub enum Wait {
     )]
     Listening,
     #[error(
-        "members of cluster {0:x} still dial this member's peer URL. Add them to --initial-cluster to join them, or stop them to allow \
+        "members of cluster {0} still dial this member's peer URL. Add them to --initial-cluster to join them, or stop them to allow \
          a new cluster"
     )]
-    Dialled(u64),
+    Dialled(ClusterId),
     #[error(
         "no running cluster was found, and {0} has data from an earlier membership. Start the other members. If they are lost, run \
          `etcdutl recover` on that data, or move it out of the data directory to allow a new, empty cluster"

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use address::Url;
+use ids::MemberId;
 
 /// The state of the cluster on which the next step is decided.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,8 +71,8 @@ impl Member {
 impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.has_started() {
-            true => write!(f, "{:x} ({})", self.id, self.name),
-            false => write!(f, "{:x} ({})", self.id, self.peer_urls.join(",")),
+            true => write!(f, "{} ({})", MemberId(self.id), self.name),
+            false => write!(f, "{} ({})", MemberId(self.id), self.peer_urls.join(",")),
         }
     }
 }

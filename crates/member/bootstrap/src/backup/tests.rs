@@ -48,7 +48,7 @@ fn backup_starts_as_a_new_cluster_with_all_keys() {
         let disk = stopped_member(has_snapshot);
         let copy = copy_of(&disk, with_database);
         let member = run_until_leader(crate::open(copy, &options(true)).unwrap());
-        let own = member.member_id;
+        let own = member.member_id.0;
         assert_eq!(ids(&member), [own], "snapshot {has_snapshot}, database {with_database}");
         assert_eq!(member.machine.conf_state().voters, [own]);
         assert_eq!(member.machine.revision(), revision);
@@ -63,7 +63,7 @@ fn backup_without_v3_starts_with_a_copy_of_the_database() {
         let original = dirs(&disk).snap.open(backend::DB_FILE, OpenMode::Read).unwrap();
         copy_database(&mut FileReader::new(&*original), &copy.snap, false).unwrap();
         let member = run_until_leader(crate::open(copy, &options(true)).unwrap());
-        assert_eq!((ids(&member), member.machine.revision()), (vec![member.member_id], 6));
+        assert_eq!((ids(&member), member.machine.revision()), (vec![member.member_id.0], 6));
     }
 }
 

@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use backend::schema::members;
 use bytes::Bytes;
+use ids::MemberId;
 use machine::{Committed, Fatal, Machine, Membership, Quota, Version};
 use prost::Message as _;
 use proto::etcdserverpb::{AlarmType, Metadata};
@@ -138,7 +139,7 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
     let mut is_member = false;
     let result = opened.and_then(|mut member| {
         let replayed = check_open_member(&mut member, has_log, stored.as_ref(), options, report);
-        is_member = member.machine.membership().member(member.member_id).is_some();
+        is_member = member.machine.membership().member(member.member_id.0).is_some();
         replayed
     });
     // A member that joined, and stopped before it had the entry that added it, becomes a member with the rest of the log.
@@ -150,7 +151,8 @@ fn examine(dirs: &Dirs, options: &CheckOptions, report: &mut Report) -> Result<(
             Kind::Foreign,
             false,
             format!(
-                "the WAL belongs to member {own_id:x}, and the cluster in the database does not have this member: it has {}",
+                "the WAL belongs to member {}, and the cluster in the database does not have this member: it has {}",
+                MemberId(own_id),
                 id_list(&stored.rows.keys().copied().collect::<Vec<_>>())
             ),
         );
@@ -196,7 +198,7 @@ impl StoredMembers {
     /// Describes the differences to the members according to raft snapshot and log, as of the same entry.
     fn differences(&self, logged: &Membership) -> Vec<String> {
         let mut found = Vec::new();
-        let mut differ = |id: u64, what: String| found.push(format!("member {id:x} {what}"));
+        let mut differ = |id, what: String| found.push(format!("member {} {what}", MemberId(id)));
         for (&id, row) in &self.rows {
             match logged.member(id) {
                 None => differ(id, "is only in the database".to_owned()),
@@ -275,14 +277,11 @@ fn check_open_member(
             format!("the database and the WAL have different members: {}", differences.join("; ")),
         );
     }
-    if member.machine.membership().is_removed(member.member_id) {
+    if member.machine.membership().is_removed(member.member_id.0) {
         report.add(
             Kind::Membership,
             true,
-            format!(
-                "member {:x} was removed from its cluster, and stops at once",
-                member.member_id
-            ),
+            format!("member {} was removed from its cluster, and stops at once", member.member_id),
         );
     }
     let facts = Facts {
@@ -336,8 +335,8 @@ fn replay(member: &mut Member, index: u64) -> Result<Option<Membership>, crate::
 fn facts(machine: &mut Machine) -> Facts {
     let size = machine.writer().view().size();
     Facts {
-        member_id: 0,
-        cluster_id: 0,
+        member_id: MemberId::NONE,
+        cluster_id: ids::ClusterId::default(),
         version: machine.version(),
         cluster_version: machine.membership().version(),
         revision: machine.revision(),

@@ -163,9 +163,9 @@ pub struct Finding {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
     /// Id of the member; 0 if only a database was checked.
-    pub member_id: u64,
+    pub member_id: ids::MemberId,
     /// Id of the cluster; 0 if only a database was checked.
-    pub cluster_id: u64,
+    pub cluster_id: ids::ClusterId,
     /// The etcd version that the member will emulate.
     pub version: Version,
     /// The cluster's version; `None` if the leader has not set it.

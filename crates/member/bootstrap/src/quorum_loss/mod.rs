@@ -201,9 +201,10 @@ fn check_same_cluster(sources: &[Examined]) -> Result<(), RecoverError> {
             return Err(RecoverError::ForeignWal { path, wal });
         }
         for other in &sources[..place] {
-            let ids = [other, one].map(|one| one.wal.metadata.as_ref().map(|ids| ids.cluster_id));
+            let ids = [other, one]
+                .map(|one| one.wal.metadata.as_ref().map(|ids| ids::ClusterId(ids.cluster_id)));
             let why = match ids {
-                [Some(a), Some(b)] if a != b => format!("their cluster IDs are {a:x} and {b:x}"),
+                [Some(a), Some(b)] if a != b => format!("their cluster IDs are {a} and {b}"),
                 [Some(_), Some(_)] => continue,
                 _ if differ(&(&stored(one) | &one.wal.ids), &(&stored(other) | &other.wal.ids)) => {
                     "they have no member in common".to_owned()
@@ -332,7 +333,7 @@ impl Survey {
         let members = vec![(name.clone(), urls.clone())];
         let cluster_token = options.cluster_token.clone();
         let founding = Founding::new(members.clone(), &cluster_token);
-        if Some(founding.cluster_id) == self.cluster_id() {
+        if Some(founding.cluster_id.0) == self.cluster_id() {
             return Err(RecoverError::SameClusterId { cluster_token });
         }
         Ok((FoundingOptions { name: name.clone(), members, cluster_token }, founding))

@@ -69,7 +69,7 @@ impl Old {
 
     fn create_wal(&self) -> Wal {
         let node_id = founding().member(self.name).map_or(9, |member| member.id);
-        self.create_wal_of(&Metadata { node_id, cluster_id: founding().cluster_id })
+        self.create_wal_of(&Metadata { node_id, cluster_id: founding().cluster_id.0 })
     }
 
     fn create_wal_of(&self, metadata: &Metadata) -> Wal {
@@ -173,8 +173,8 @@ fn recover_with(members: &[&Old], options: &RecoverOptions) -> (Recovery, Vec<St
     }
     disk.crash(&mut LoseAll);
     let mut member = run_until_leader(start(&disk).unwrap());
-    assert_ne!(member.cluster_id, founding().cluster_id);
-    assert_eq!(testing::ids(&member), [member.member_id]);
+    assert_ne!(member.cluster_id.0, founding().cluster_id.0);
+    assert_eq!(testing::ids(&member), [member.member_id.0]);
     assert_eq!(member.machine.revision(), recovery.revision + BUMP);
     let values = values(&mut member);
     (recovery, values)
@@ -278,7 +278,7 @@ fn entries_of_the_only_voter_are_committed_and_a_learner_proves_nothing() {
     entries.push(raftpb::Entry { r#type: 1, term: 2, index: 2, data });
     entries.extend((3..=8).map(|index| put(2, index)));
     let leader = Old::with_database("leader", &entries[..1]);
-    let metadata = Metadata { node_id: voter, cluster_id: founding().cluster_id };
+    let metadata = Metadata { node_id: voter, cluster_id: founding().cluster_id.0 };
     append(&mut leader.create_wal_of(&metadata), &entries, 5);
     let learner = Old::new("learner", &entries[..7], 7, 4);
 
@@ -473,7 +473,7 @@ fn other_clusters_running_members_and_empty_directories_are_refused() {
     let mixed = foreign.fork();
     append(&mut mixed.create_wal(), &entries, 8);
     assert!(refusal(&[&mixed]).contains("name this member's WAL with --source-wal-dir"));
-    let metadata = Metadata { node_id: other.members[0].id, cluster_id: other.cluster_id };
+    let metadata = Metadata { node_id: other.members[0].id, cluster_id: other.cluster_id.0 };
     append(&mut foreign.create_wal_of(&metadata), &other.entries(), 1);
     assert!(refusal(&[&a, &foreign]).contains("different clusters: their cluster IDs are"));
 

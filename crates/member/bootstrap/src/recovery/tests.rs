@@ -55,7 +55,7 @@ fn directory_restored_by_old_etcdctl_starts_with_the_new_members() {
     // The second start finds entries applied after the restore.
     for _ in 0..2 {
         let member = run_until_leader(open(dirs(&disk), &options(false)).unwrap());
-        assert_eq!((ids(&member), member.machine.revision()), (vec![member.member_id], 101));
+        assert_eq!((ids(&member), member.machine.revision()), (vec![member.member_id.0], 101));
         let rows = members::all(&member.backend.view()).unwrap();
         assert!(rows.iter().eq(member.machine.membership().members()), "{rows:?}");
         assert_eq!(members::removed(&member.backend.view()).unwrap(), [0; 0]);

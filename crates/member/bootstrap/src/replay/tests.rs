@@ -1,6 +1,7 @@
 use backend::schema::Bucket;
 use backup_format::{ChainId, Manifest, SegmentBuilder, Time};
 use bytes::Bytes;
+use ids::{ClusterId, MemberId};
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{self as pb, InternalRaftRequest};
@@ -40,8 +41,8 @@ impl Live {
         let (chain, point) = (ChainId::new(Time(0), 1), point_of(&machine));
         let manifest = Manifest {
             chain,
-            cluster_id: 1,
-            member_id: 1,
+            cluster_id: ClusterId(1),
+            member_id: MemberId(1),
             member_name: "a".to_owned(),
             version,
             term: 2,

@@ -69,8 +69,8 @@ fn snapshot_restore_makes_a_member_that_leads_and_has_all_content() {
 
         let member = run_until_leader(start(&disk, has_own_log).unwrap());
         assert_eq!(
-            (member.member_id, member.cluster_id),
-            (restored.member_id, restored.founding.cluster_id)
+            (member.member_id.0, member.cluster_id.0),
+            (restored.member_id, restored.founding.cluster_id.0)
         );
         assert_eq!(ids(&member), [restored.member_id]);
         assert_eq!(member.machine.revision(), 101);
@@ -96,12 +96,12 @@ fn snapshot_restore_gives_three_members_the_same_log() {
     let voters = members[0].machine.conf_state().voters.clone();
     assert_eq!(voters.len(), 3);
     for member in &members {
-        assert_eq!(member.cluster_id, members[0].cluster_id);
+        assert_eq!(member.cluster_id.0, members[0].cluster_id.0);
         assert_eq!((member.snapshot_index, member.wal.last_index()), (3, 3));
         assert_eq!(member.machine.conf_state().voters, voters);
         assert_eq!(ids(member), voters);
     }
-    let mut own: Vec<u64> = members.iter().map(|member| member.member_id).collect();
+    let mut own: Vec<u64> = members.iter().map(|member| member.member_id.0).collect();
     own.sort_unstable();
     assert_eq!(own, voters);
 }

@@ -19,7 +19,7 @@ fn force_new_cluster_keeps_committed_entries_only() {
     let disk = SimDisk::new();
     let own = write_log(&disk, "b", 8, 6);
     let member = crate::open(dirs(&disk), &options(true)).unwrap();
-    assert_eq!((member.member_id, member.cluster_id), (own, founding().cluster_id));
+    assert_eq!((member.member_id.0, member.cluster_id.0), (own, founding().cluster_id.0));
     assert_eq!(
         forced(&member),
         Forced { commit_before: 6, commit_index: 8, discarded: 2, has_changed_members: true }
@@ -123,7 +123,7 @@ fn force_new_cluster_refuses_a_removed_member_before_writing() {
     for has_snapshot in [false, true] {
         let disk = member_after(own, &removal, has_snapshot);
         let error = crate::open(dirs(&disk), &options(true)).map(drop).unwrap_err();
-        assert!(matches!(error, Error::ForcedRemoved { member_id, .. } if member_id == own));
+        assert!(matches!(error, Error::ForcedRemoved { member_id, .. } if member_id.0 == own));
         assert!(error.to_string().contains("restore /sim/snap/db --skip-hash-check"), "{error}");
         assert_eq!(crate::open(dirs(&disk), &options(false)).unwrap().wal.last_index(), 6);
     }

@@ -1,6 +1,7 @@
 //! Compares a member's answers to requests on the peer port with recorded answers of etcd.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use ids::{ClusterId, MemberId};
 
 use super::*;
 
@@ -182,8 +183,8 @@ async fn peer_stream_for_another_member_is_refused() {
 #[test]
 fn peer_version_decides_compatibility_and_streaming() {
     let identity = Identity {
-        cluster_id: 1,
-        member_id: 2,
+        cluster_id: ClusterId(1),
+        member_id: MemberId(2),
         server_version: "3.5.30".to_owned(),
         peer_urls: Vec::new(),
     };

@@ -134,8 +134,8 @@ impl Member {
             is_full: AtomicBool::new(false),
         });
         let identity = Identity {
-            cluster_id,
-            member_id: id,
+            cluster_id: ids::ClusterId(cluster_id),
+            member_id: NodeId(id),
             server_version: "3.5.30".to_owned(),
             peer_urls: vec![format!("{scheme}://{address}")],
         };

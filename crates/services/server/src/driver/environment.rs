@@ -145,14 +145,11 @@ impl MemberEnvironment {
                 Effect::ClusterVersion { old, new } => self.apply_log.cluster_version(*old, *new),
                 Effect::Peer(change) => self.peers.change(change),
                 Effect::RepeatedPromotion { id, is_row_corrected } => {
-                    let member_id = format!("{id:x}");
+                    let member_id = ids::MemberId(*id);
                     if *is_row_corrected {
-                        tracing::info!(
-                            member_id,
-                            "Forcibly apply member promotion request in v3store"
-                        );
+                        tracing::info!(%member_id, "Forcibly apply member promotion request in v3store");
                     } else {
-                        tracing::info!(member_id, "ignore already promoted member in v3store");
+                        tracing::info!(%member_id, "ignore already promoted member in v3store");
                     }
                 }
                 Effect::SelfRemoved => self.peers.removed(),
@@ -201,11 +198,7 @@ impl Environment for MemberEnvironment {
     }
 
     fn leadership_yielded(&mut self, stalled: Stage, to: NodeId) {
-        tracing::warn!(
-            stage = stalled.name(),
-            transferee_member_id = format!("{:x}", to.0),
-            "disk is stalled; transferring leadership"
-        );
+        tracing::warn!(stage = stalled.name(), transferee_member_id = %to, "disk is stalled; transferring leadership");
     }
 
     fn configured(&mut self, state: &ConfState) {
@@ -396,7 +389,7 @@ impl Environment for MemberEnvironment {
         let ApplyLog { member_id, version, .. } = self.apply_log;
         let count = self.config.snapshot_count(version);
         tracing::info!(
-            local_member_id = format!("{member_id:x}"),
+            local_member_id = %member_id,
             local_member_applied_index = index,
             local_member_snapshot_index = last,
             local_member_snapshot_count = count,

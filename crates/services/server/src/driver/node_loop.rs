@@ -235,22 +235,11 @@ impl NodeDriver {
 }
 
 /// Logs a change of leader, in the words of etcd's raft.
-fn log_leader(own: u64, before: raft::NodeId, status: &Status) {
-    let (now, term) = (status.leader.0, status.term.0);
-    match (before, status.leader) {
-        (before, raft::NodeId::NONE) => tracing::info!(
-            logger = "raft",
-            "raft.node: {own:x} lost leader {:x} at term {term}",
-            before.0
-        ),
-        (raft::NodeId::NONE, _) => tracing::info!(
-            logger = "raft",
-            "raft.node: {own:x} elected leader {now:x} at term {term}"
-        ),
-        (before, _) => tracing::info!(
-            logger = "raft",
-            "raft.node: {own:x} changed leader from {:x} to {now:x} at term {term}",
-            before.0
-        ),
-    }
+fn log_leader(own: raft::NodeId, before: raft::NodeId, status: &Status) {
+    let change = match (before, status.leader) {
+        (before, raft::NodeId::NONE) => format!("lost leader {before}"),
+        (raft::NodeId::NONE, now) => format!("elected leader {now}"),
+        (before, now) => format!("changed leader from {before} to {now}"),
+    };
+    tracing::info!(logger = "raft", "raft.node: {own} {change} at term {}", status.term);
 }

@@ -212,7 +212,8 @@ fn is_alone(member: &Member) -> bool {
     let server = unconnected::server(member);
     let known = server.cluster.get();
     let mut voters = known.membership.members().filter(|member| !member.is_learner);
-    voters.next().is_some_and(|voter| voter.id == server.local.member_id) && voters.next().is_none()
+    voters.next().is_some_and(|voter| voter.id == server.local.member_id.0)
+        && voters.next().is_none()
 }
 
 fn config(data_dir: &Path, state: u8) -> Config {

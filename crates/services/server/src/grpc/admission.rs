@@ -194,7 +194,7 @@ fn check_quota(server: &Arc<Server>, cost_bytes: u64) -> Result<(), Status> {
     {
         return Ok(());
     }
-    let (member_id, kind) = (server.local.member_id, AlarmType::Nospace);
+    let (member_id, kind) = (server.local.member_id.0, AlarmType::Nospace);
     if !server.cluster.get().has_alarm(member_id, kind) {
         log_format::over_quota(&server.runtime.get());
         let server = Arc::clone(server);

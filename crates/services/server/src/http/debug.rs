@@ -38,14 +38,14 @@ async fn raft_status(server: &Server) -> Value {
         .iter()
         .map(|follower| {
             let at = follower.match_index.0;
-            (format!("{:x}", follower.id.0), json!({ "match": at, "next": at + 1 }))
+            (follower.id.to_string(), json!({ "match": at, "next": at + 1 }))
         })
         .collect();
     json!({
-        "id": format!("{:x}", server.local.member_id),
+        "id": server.local.member_id.to_string(),
         "term": status.term().0,
         "commit": status.commit().0,
-        "lead": format!("{:x}", status.leader().0),
+        "lead": status.leader().to_string(),
         "raftState": state,
         "applied": status.applied().0,
         "progress": progress,

@@ -87,7 +87,8 @@ fn peers_have_connected(server: &Server) -> Result<(), String> {
     {
         return Ok(());
     }
-    let ids: Vec<String> = transport.one_way_peers().iter().map(|id| format!("{id:x}")).collect();
+    let ids: Vec<String> =
+        transport.one_way_peers().iter().map(|id| ids::MemberId(*id).to_string()).collect();
     if ids.is_empty() {
         return Ok(());
     }

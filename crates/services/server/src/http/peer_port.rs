@@ -154,7 +154,7 @@ fn with_cluster_id(server: &Server, response: impl IntoResponse) -> Response {
 
 async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Response {
     let given = request.headers().get(CLUSTER_ID).and_then(|id| id.to_str().ok());
-    if given.is_some_and(|id| id != format!("{:x}", server.local.cluster_id)) {
+    if given.is_some_and(|id| id != server.local.cluster_id.to_string()) {
         return error(StatusCode::PRECONDITION_FAILED, "cluster ID mismatch");
     }
     let Ok(body) = to_bytes(request.into_body(), BODY_BYTES_MAX).await else {

@@ -92,7 +92,7 @@ impl PreStop {
 }
 
 async fn collect_facts(server: &Arc<Server>) -> Facts {
-    let (id, status) = (server.local.member_id, &server.raft.status);
+    let (id, status) = (server.local.member_id.0, &server.raft.status);
     let applied_before = status.applied().0;
     tokio::time::sleep(APPLY_ALLOWANCE).await;
     let mut voters = peer_status::fetch(server).await;

@@ -18,6 +18,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
+use ids::{ClusterId, MemberId};
 use peer::{Answer, MemberRow, PeerClient, answers};
 
 use super::bootstrap::StartError;
@@ -71,8 +72,8 @@ type Reply = Result<Verdict, String>;
 /// This member as a restore would create it.
 #[derive(Debug)]
 struct Identity {
-    cluster_id: u64,
-    member_id: u64,
+    cluster_id: ClusterId,
+    member_id: MemberId,
     peer_urls: BTreeSet<String>,
     /// Ids of all members in `--initial-cluster`.
     initial_ids: BTreeSet<u64>,
@@ -89,7 +90,7 @@ pub async fn ask_peers(config: &Config) -> Result<Verdict, StartError> {
     })?;
     // This reads files, but nothing is served yet.
     let member_tls = MemberTls::load(config)?;
-    let header = [(WAITING, format!("{:x}", own.cluster_id))];
+    let header = [(WAITING, own.cluster_id.to_string())];
     let routes = Router::new()
         .fallback(move || std::future::ready((StatusCode::SERVICE_UNAVAILABLE, header.clone())));
     let listeners = listen::bind(&config.listen_peer_urls, config.socket_reuse_port).await?;
@@ -148,12 +149,13 @@ impl Identity {
         let member = founding.member(&config.name)?;
         let peer_urls = member.peer_urls.iter().cloned().collect();
         let initial_ids = founding.members.iter().map(|member| member.id).collect();
-        Some(Self { cluster_id: founding.cluster_id, member_id: member.id, peer_urls, initial_ids })
+        let member_id = MemberId(member.id);
+        Some(Self { cluster_id: founding.cluster_id, member_id, peer_urls, initial_ids })
     }
 
     /// Reads a response to `GET /members`.
     fn read(&self, response: &Answer) -> Reply {
-        match (peer::id_header(&response.headers, WAITING), response.cluster_id()) {
+        match (peer::id_header(&response.headers, WAITING).map(ClusterId), response.cluster_id()) {
             (Some(cluster_id), _) => self.check_cluster(cluster_id).map(|()| Verdict::New),
             (None, Some(cluster_id)) if response.status == StatusCode::OK => {
                 let rows = answers::members(&response.body).map_err(|error| error.to_string())?;
@@ -164,10 +166,10 @@ impl Identity {
     }
 
     /// Looks for this member among the members of a running cluster.
-    fn find(&self, cluster_id: u64, rows: &[MemberRow]) -> Reply {
+    fn find(&self, cluster_id: ClusterId, rows: &[MemberRow]) -> Reply {
         // A restored cluster lists its members without names too, until they start.
         let is_added = |row: &MemberRow| {
-            row.id != self.member_id
+            row.id != self.member_id.0
                 && row.name.is_empty()
                 && row.peer_urls.iter().any(|url| self.peer_urls.contains(url))
         };
@@ -178,7 +180,7 @@ impl Identity {
         // A member can only join if `--initial-cluster` lists the current members.
         let can_join = rows.iter().any(|row| !row.client_urls.is_empty())
             && rows.iter().map(|row| row.id).collect::<BTreeSet<_>>() == self.initial_ids;
-        Ok(match rows.iter().find(|row| row.id == self.member_id) {
+        Ok(match rows.iter().find(|row| row.id == self.member_id.0) {
             Some(row) if row.client_urls.is_empty() && can_join => Verdict::Late,
             Some(row) if row.client_urls.is_empty() => Verdict::New,
             Some(_) => Verdict::Started,
@@ -186,12 +188,12 @@ impl Identity {
         })
     }
 
-    fn check_cluster(&self, cluster_id: u64) -> Result<(), String> {
+    fn check_cluster(&self, cluster_id: ClusterId) -> Result<(), String> {
         if cluster_id == self.cluster_id {
             return Ok(());
         }
         Err(format!(
-            "it belongs to cluster {cluster_id:x}, but --initial-cluster and --initial-cluster-token describe cluster {:x}",
+            "it belongs to cluster {cluster_id}, but --initial-cluster and --initial-cluster-token describe cluster {}",
             self.cluster_id
         ))
     }
@@ -229,8 +231,8 @@ mod tests {
     fn member_list_of_a_peer_shows_whether_the_member_has_run() {
         let url = "http://a:2380".to_owned();
         let own = Identity {
-            cluster_id: 1,
-            member_id: 7,
+            cluster_id: ClusterId(1),
+            member_id: MemberId(7),
             peer_urls: [url.clone()].into(),
             initial_ids: [7, 9].into(),
         };
@@ -241,13 +243,17 @@ mod tests {
             name: name.to_owned(),
             client_urls: has_run.then(|| "http://a:2379".to_owned()).into_iter().collect(),
         };
-        assert_eq!(own.find(1, &[row(7, "", false)]), Ok(New));
-        assert_eq!(own.find(1, &[row(7, "", false), row(9, "b", false)]), Ok(New));
-        assert_eq!(own.find(1, &[row(7, "", false), row(9, "b", true)]), Ok(Late));
-        assert_eq!(own.find(1, &[row(7, "", false), row(5, "c", true)]), Ok(New));
-        assert_eq!(own.find(1, &[row(7, "a", true)]), Ok(Started));
-        assert_eq!(own.find(1, &[row(8, "a", true)]), Ok(Removed));
-        assert_eq!(own.find(2, &[row(8, "", false)]), Ok(Added));
-        assert!(own.find(2, &[row(7, "a", false)]).unwrap_err().contains("belongs to cluster 2"));
+        assert_eq!(own.find(ClusterId(1), &[row(7, "", false)]), Ok(New));
+        assert_eq!(own.find(ClusterId(1), &[row(7, "", false), row(9, "b", false)]), Ok(New));
+        assert_eq!(own.find(ClusterId(1), &[row(7, "", false), row(9, "b", true)]), Ok(Late));
+        assert_eq!(own.find(ClusterId(1), &[row(7, "", false), row(5, "c", true)]), Ok(New));
+        assert_eq!(own.find(ClusterId(1), &[row(7, "a", true)]), Ok(Started));
+        assert_eq!(own.find(ClusterId(1), &[row(8, "a", true)]), Ok(Removed));
+        assert_eq!(own.find(ClusterId(2), &[row(8, "", false)]), Ok(Added));
+        assert!(
+            own.find(ClusterId(2), &[row(7, "a", false)])
+                .unwrap_err()
+                .contains("belongs to cluster 2")
+        );
     }
 }

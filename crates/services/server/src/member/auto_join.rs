@@ -27,6 +27,7 @@ use automation::fitness::Duty;
 use automation::join::{self, Change, Cluster, Dial, Dials, Found, Greeting, Own, Wait};
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
+use ids::{ClusterId, MemberId};
 use machine::Member;
 use peer::Dialler;
 use peer::id_header;
@@ -121,7 +122,7 @@ async fn enter(
     let record = match &joined {
         Some(joined) => {
             config.initial_cluster_state = ClusterState::Existing;
-            Record::Learner { id: joined.member_id, is_replacement }
+            Record::Learner { id: joined.member_id.0, is_replacement }
         }
         None => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -193,7 +194,7 @@ pub(super) async fn finish(server: Arc<Server>, dialler: Dialler) {
         let Some(settings) = &config.auto_join else { return Ok(()) };
         match with_files(config, record::read).await? {
             None | Some(Record::Removed) => return Ok(()),
-            Some(Record::Learner { id, is_replacement }) if id == server.local.member_id => {
+            Some(Record::Learner { id, is_replacement }) if id == server.local.member_id.0 => {
                 let is_counted = is_replacement && config.auto_join_replace_interval.is_some();
                 server.jobs.send_modify(|jobs| jobs.is_recent_replacement = is_counted);
                 if !promote(&server, Requests::new(config, settings, &dialler)).await {
@@ -391,8 +392,9 @@ impl<'a> Newcomer<'a> {
                         with_files(self.config, record::move_data_aside).await?;
                     }
                     let added = self.requests.add(&self.own.peer_urls).await;
-                    added.map(|(member_id, members)| {
-                        Some(Joining { cluster_id: cluster.id, member_id, members, version })
+                    added.map(|(id, members)| {
+                        let (cluster_id, member_id) = (ClusterId(cluster.id), MemberId(id));
+                        Some(Joining { cluster_id, member_id, members, version })
                     })
                 }
                 Err(wait) => Err(wait),
@@ -429,7 +431,7 @@ impl<'a> Newcomer<'a> {
 /// Asks for this learner's promotion until it is a voter; a learner that serves reads only waits until it has caught up. Returns false
 /// if it was removed instead.
 async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
-    let id = server.local.member_id;
+    let id = server.local.member_id.0;
     let mut rounds = Rounds::new();
     let stays_a_learner = server.config.learner_serve_reads;
     while own_row(server).is_none_or(|row| row.is_learner) {
@@ -439,7 +441,7 @@ async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
             let has_caught_up = is_published && server.raft.linearizable().await.is_ok();
             let peers = requests.ask_peers().await;
             let cluster =
-                join::find_own_cluster(&server.config.name, server.local.cluster_id, &peers)?;
+                join::find_own_cluster(&server.config.name, server.local.cluster_id.0, &peers)?;
             if requests.list(&cluster).await?.iter().all(|member| member.id != id) {
                 return Ok(false);
             }
@@ -471,13 +473,13 @@ async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
             Err(wait) => rounds.pause(&wait).await,
         }
     }
-    tracing::info!(local_member_id = format!("{id:x}"), "auto-join: this member is a voter now");
+    tracing::info!(local_member_id = %MemberId(id), "auto-join: this member is a voter now");
     true
 }
 
 /// Returns this member as it has applied the membership.
 fn own_row(server: &Server) -> Option<Member> {
-    server.cluster.get().membership.member(server.local.member_id).cloned()
+    server.cluster.get().membership.member(server.local.member_id.0).cloned()
 }
 
 /// Paces the rounds, and logs why they go on.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use ::bootstrap::{Beginning, Dirs, FoundingOptions, Member, Options, Origin, Prepared};
+use ids::MemberId;
 use machine::Quota;
 use vfs::Dir;
 use vfs::real::{RealDir, Syncs};
@@ -60,20 +61,9 @@ pub enum StartError {
         /// Error of the operating system.
         source: io::Error,
     },
-    /// The initial corruption check found that this member's data differs from that of its peers.
-    #[error("{member_id:x} found data inconsistency with peers")]
-    Inconsistent {
-        /// This member.
-        member_id: u64,
-    },
-    /// The initial corruption check could not read this member's data.
-    #[error("{member_id:x} failed to fetch hash ({reason})")]
-    Hash {
-        /// This member.
-        member_id: u64,
-        /// Description of the error.
-        reason: String,
-    },
+    /// The initial corruption check failed.
+    #[error(transparent)]
+    InitialCheck(#[from] InitialCheckError),
     /// A listener with TLS has no certificate.
     #[error("{0}")]
     NoCertificate(String),
@@ -124,15 +114,6 @@ impl From<crate::observe::traces::SetupError> for StartError {
             SetupError::Address(error) => error.into(),
             SetupError::Encryption(error) => error.into(),
             SetupError::LeftOut => Self::TracingLeftOut,
-        }
-    }
-}
-
-impl From<InitialCheckError> for StartError {
-    fn from(error: InitialCheckError) -> Self {
-        match error {
-            InitialCheckError::Inconsistent { member_id } => Self::Inconsistent { member_id },
-            InitialCheckError::Hash { member_id, reason } => Self::Hash { member_id, reason },
         }
     }
 }
@@ -379,7 +360,7 @@ fn log_opened(config: &Config, member: &Member, is_founder: bool) {
         tracing::warn!("simple token is not cryptographically signed");
     }
     tracing::info!(
-        local_member_id = format!("{:x}", member.member_id),
+        local_member_id = %member.member_id,
         local_server_version = %version,
         cluster_version = cluster_version.map_or_else(|| "to_be_decided".to_owned(), |v| v.to_string()),
         "starting etcd server"
@@ -393,7 +374,7 @@ fn log_opened(config: &Config, member: &Member, is_founder: bool) {
     }
     tracing::info!(current_rev = member.machine.revision(), "kvstore restored");
     for id in member.machine.corrected_voters() {
-        tracing::warn!(member_id = format!("{id:x}"), "Syncing member in v3store");
+        tracing::warn!(member_id = %MemberId(*id), "Syncing member in v3store");
     }
     if let Some(bytes) = config.quota_bytes().filter(|bytes| *bytes > QUOTA_BYTES_MAX) {
         tracing::warn!(
@@ -427,11 +408,10 @@ fn log_opened(config: &Config, member: &Member, is_founder: bool) {
 
 /// Logs whether the member is new, and what a restart has found or repaired.
 fn log_origin(member: &Member) {
-    let cluster_id = format!("{:x}", member.cluster_id);
-    let local_member_id = format!("{:x}", member.member_id);
+    let (cluster_id, local_member_id) = (member.cluster_id, member.member_id);
     let restart = match &member.origin {
         Origin::New => {
-            tracing::info!(local_member_id, cluster_id, "starting local member");
+            tracing::info!(%local_member_id, %cluster_id, "starting local member");
             return;
         }
         Origin::Restart(restart) => restart,
@@ -479,20 +459,14 @@ fn log_origin(member: &Member) {
             );
         }
         tracing::info!(
-            cluster_id,
-            local_member_id,
+            %cluster_id, %local_member_id,
             wal_commit_index = forced.commit_before,
             commit_index = forced.commit_index,
             "forcing restart member"
         );
         return;
     }
-    tracing::info!(
-        cluster_id,
-        local_member_id,
-        commit_index = restart.commit_index,
-        "restarting local member"
-    );
+    tracing::info!(%cluster_id, %local_member_id, commit_index = restart.commit_index, "restarting local member");
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ fn log_skipped(server: &Server, ticks_left: u32, connected: Option<usize>, text:
     let (heartbeat, election_ticks) = (server.config.heartbeat, server.config.election_ticks());
     let ticks = election_ticks.saturating_sub(ticks_left);
     tracing::info!(
-        local_member_id = format!("{:x}", server.local.member_id),
+        local_member_id = %server.local.member_id,
         forward_ticks = ticks,
         forward_duration = gotext::format_duration(heartbeat * ticks),
         election_ticks,

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt as _};
+use ids::{ClusterId, MemberId};
 use machine::Version;
 use machine::bootstrap::Founding;
 use peer::{Answer, Dialler, MemberRow, PeerClient, answers};
@@ -28,8 +29,8 @@ const RESOLVE_LIMIT: Duration = Duration::from_secs(30);
 /// Information about the cluster that this member joins.
 #[derive(Debug)]
 pub(crate) struct Joining {
-    pub(crate) cluster_id: u64,
-    pub(crate) member_id: u64,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) member_id: MemberId,
     /// All members of the cluster, including this one.
     pub(crate) members: Vec<MemberRow>,
     /// The etcd version to emulate.
@@ -40,10 +41,10 @@ pub(crate) struct Joining {
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// It has started before, and its data from then is not in this data directory.
-    #[error("member {id:x} has already been bootstrapped")]
+    #[error("member {id} has already been bootstrapped")]
     AlreadyBootstrapped {
         /// The member.
-        id: u64,
+        id: MemberId,
     },
     /// No other member answers.
     #[error(
@@ -118,7 +119,7 @@ pub(crate) async fn members_of(
     client: &PeerClient,
     address: &Url,
     limit: Duration,
-) -> Option<(u64, Vec<MemberRow>)> {
+) -> Option<(ClusterId, Vec<MemberRow>)> {
     match client.get(&address.to_string(), "/members", limit).await {
         Err(error) => tracing::warn!(%address, %error, "failed to get cluster response"),
         Ok(Answer { status, .. }) if status != StatusCode::OK => {
@@ -150,7 +151,7 @@ async fn refuse_second_bootstrap(config: &Config, client: &PeerClient) -> Result
     };
     // One response is enough.
     match has_run(id, other_urls(config).cloned().collect(), config, client).next().await {
-        Some(true) => Err(JoinError::AlreadyBootstrapped { id }),
+        Some(true) => Err(JoinError::AlreadyBootstrapped { id: MemberId(id) }),
         Some(false) | None => Ok(()),
     }
 }
@@ -161,7 +162,7 @@ pub(super) async fn is_known_to_peers(
     member: &bootstrap::Member,
     dialler: &Dialler,
 ) -> bool {
-    let (id, client) = (member.member_id, PeerClient::new(dialler.clone()));
+    let (id, client) = (member.member_id.0, PeerClient::new(dialler.clone()));
     let peers = member.machine.membership().members().filter(|peer| peer.id != id);
     let urls = peers.flat_map(|peer| &peer.peer_urls).flat_map(|url| Url::parse(url)).collect();
     has_run(id, urls, config, &client).any(ready).await
@@ -186,7 +187,7 @@ fn has_run(
 async fn join(
     config: &Config,
     client: &PeerClient,
-) -> Result<(u64, u64, Vec<MemberRow>), JoinError> {
+) -> Result<(ClusterId, MemberId, Vec<MemberRow>), JoinError> {
     for url in other_urls(config) {
         if let Some((cluster_id, members)) = members_of(client, url, JOIN_LIMIT).await {
             let lookup = |host: String, port| async move {
@@ -195,7 +196,7 @@ async fn join(
             let (name, entries) = (&config.name, &config.initial_cluster);
             let member_id =
                 matching::own_id(name, entries, &members, RESOLVE_LIMIT, lookup).await?;
-            return Ok((cluster_id, member_id, members));
+            return Ok((cluster_id, MemberId(member_id), members));
         }
     }
     Err(JoinError::NoAnswer)

@@ -17,14 +17,15 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Publishes the attributes of this member. Tries until it succeeds or the member stops. Clients are only served afterwards,
 /// so there is a leader by then.
 pub(crate) async fn publish(server: &Server) {
+    let crate::state::LocalMember { cluster_id, member_id, version } = server.local;
     let name = server.config.name.clone();
     let client_urls: Vec<String> =
         server.config.advertise_client_urls.iter().map(ToString::to_string).collect();
     let op = if pre_3_5_members::exist(server).await {
-        machine::v2::publication(server.local.member_id, name, client_urls)
+        machine::v2::publication(member_id.0, name, client_urls)
     } else {
         Op::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
-            member_id: server.local.member_id,
+            member_id: member_id.0,
             member_attributes: Some(Attributes { name, client_urls }),
         })
     };
@@ -34,19 +35,15 @@ pub(crate) async fn publish(server: &Server) {
         return;
     }
     tracing::info!(
-        local_member_id = format!("{:x}", server.local.member_id),
+        local_member_id = %member_id,
         local_member_attributes = format!(
             "{{Name:{} ClientURLs:[{}]}}",
             server.config.name,
             log_format::urls(&server.config.advertise_client_urls).join(" ")
         ),
         // The path of the attributes in the v2 store.
-        request_path = server
-            .local
-            .version
-            .has_v2()
-            .then(|| format!("/0/members/{:x}/attributes", server.local.member_id)),
-        cluster_id = format!("{:x}", server.local.cluster_id),
+        request_path = version.has_v2().then(|| format!("/0/members/{member_id}/attributes")),
+        %cluster_id,
         publish_timeout = gotext::format_duration(server.config.request_timeout()),
         "published local member to cluster through raft"
     );

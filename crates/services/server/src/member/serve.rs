@@ -62,7 +62,7 @@ impl Member {
             probes.hand_over(http::metrics_router(&self.server, &watching));
         let config = &self.server.config;
         tracing::info!(
-            local_member_id = format!("{:x}", self.server.local.member_id),
+            local_member_id = %self.server.local.member_id,
             initial_advertise_peer_urls = ?log_format::urls(&config.initial_advertise_peer_urls),
             listen_peer_urls = ?log_format::urls(&config.listen_peer_urls),
             advertise_client_urls = ?log_format::urls(&config.advertise_client_urls),

@@ -230,13 +230,13 @@ fn new_pipeline(
     let inbox_bytes = usize::try_from(limits.log_needed_bytes).unwrap_or(usize::MAX);
     let (node, inbox) = sized_mailbox(INBOX_CAPACITY, inbox_bytes, Work::bytes);
     let status = Arc::new(RaftStatus::new(parts.machine.applied()));
-    let ids = Arc::new(RequestIds::new(parts.member_id, unix_ms));
+    let ids = Arc::new(RequestIds::new(parts.member_id.0, unix_ms));
     let pipeline = Pipeline {
         waiters: Arc::new(Waiters::default()),
         backlog: Arc::new(Backlog::new(limits)),
         reads: Arc::new(Reads::new(node.clone(), ids.next())),
         cluster: Arc::new(ClusterView::of(&parts.machine)),
-        peers: Arc::new(Peers::new(parts.member_id, node.clone(), dialler.clone())),
+        peers: Arc::new(Peers::new(parts.member_id.0, node.clone(), dialler.clone())),
         pacer: Arc::new(Pacer::new(Arc::clone(&status))),
         health: Arc::default(),
         node,
@@ -255,11 +255,8 @@ fn new_server(
     epoch: Instant,
 ) -> Arc<Server> {
     let ::bootstrap::Member { machine, compaction, wal, dirs, backend, .. } = parts;
-    let local = LocalMember {
-        cluster_id: parts.cluster_id,
-        member_id: parts.member_id,
-        version: machine.version(),
-    };
+    let (cluster_id, member_id) = (parts.cluster_id, parts.member_id);
+    let local = LocalMember { cluster_id, member_id, version: machine.version() };
     // An interrupted compaction reports its end itself.
     let finished_compaction =
         if compaction.is_some() { -1 } else { machine.reader().compact_revision() };
@@ -369,18 +366,10 @@ fn connect_peers(
         .map_err(|source| StartError::System { what: "start a runtime", source })?;
     let poller = peer::Poller::new().map(Arc::new);
     let poller = poller.map_err(|source| StartError::System { what: "create an epoll", source })?;
+    let urls = &server.config.initial_advertise_peer_urls;
+    let peer_urls = urls.iter().map(ToString::to_string).collect();
     let transport = Transport::new(
-        Identity {
-            cluster_id,
-            member_id,
-            server_version: version.to_string(),
-            peer_urls: server
-                .config
-                .initial_advertise_peer_urls
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-        },
+        Identity { cluster_id, member_id, server_version: version.to_string(), peer_urls },
         Options {
             dialler: dialler.clone(),
             snap_dir: Arc::clone(&parts.dirs.snap),

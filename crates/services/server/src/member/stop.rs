@@ -63,7 +63,7 @@ impl Member {
             // If this member leads, it must still tell the others about the removal.
             tokio::time::sleep(REMOVAL_GRACE).await;
             tracing::error!(
-                local_member_id = format!("{:x}", self.server.local.member_id),
+                local_member_id = %self.server.local.member_id,
                 "this member was removed from the cluster: it stops, and its data directory cannot be used again"
             );
         }
@@ -102,8 +102,8 @@ impl Member {
         if !self.server.raft.status.is_leader() || voters < 2 {
             if voters == 1 {
                 tracing::info!(
-                    local_member_id = format!("{:x}", self.server.local.member_id),
-                    current_leader_member_id = format!("{:x}", self.server.raft.status.leader().0),
+                    local_member_id = %self.server.local.member_id,
+                    current_leader_member_id = %self.server.raft.status.leader(),
                     "skipped leadership transfer for single voting member cluster"
                 );
             }

@@ -380,7 +380,7 @@ async fn wal_without_acknowledged_entries_ends_the_member_with_advice() {
     let (mut member, _) = unconnected::start_without_leader(unconnected::config(dir.path()));
     let commit = raft::LogIndex(1000);
     let heartbeat = raft::Message {
-        to: raft::NodeId(member.server.local.member_id),
+        to: member.server.local.member_id,
         from: raft::NodeId(7),
         term: raft::Term(9),
         body: raft::Body::Heartbeat { commit, context: bytes::Bytes::new() },
@@ -663,7 +663,7 @@ async fn lease_renewal_waits_until_its_committed_grant_is_applied() {
     server.raft.followers().await.unwrap();
     server.raft.status.update(&raft_driver::Status {
         role: raft::Role::Leader,
-        leader: raft::NodeId(server.local.member_id),
+        leader: server.local.member_id,
         commit: server.raft.status.commit().next(),
         reads_locally: true,
         ..Default::default()

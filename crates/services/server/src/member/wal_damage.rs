@@ -36,7 +36,7 @@ fn advice(config: &Config) -> Result<String, StartError> {
     let id = wal::metadata(&dirs.wal_parent, &dirs.wal_name)
         .ok()
         .and_then(|metadata| Metadata::decode(metadata).ok())
-        .map_or("MEMBER_ID".to_owned(), |metadata| format!("{:x}", metadata.node_id));
+        .map_or("MEMBER_ID".to_owned(), |metadata| ids::MemberId(metadata.node_id).to_string());
     let urls = log_format::urls(&config.initial_advertise_peer_urls).join(",");
     let data = config.data_dir.display().to_string();
     let wal = config.has_dedicated_wal_dir().then(|| {

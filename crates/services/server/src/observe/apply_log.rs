@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use auth::Snapshot;
+use ids::{ClusterId, MemberId};
 use machine::{Membership, Payload, Version};
 use proto::authpb::permission::Type as Permission;
 use proto::etcdserverpb::InternalRaftRequest;
@@ -16,16 +17,12 @@ use super::log_format::{self, Form};
 /// Writes log lines for a member.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ApplyLog {
-    pub(crate) cluster_id: u64,
-    pub(crate) member_id: u64,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) member_id: MemberId,
     pub(crate) version: Version,
 }
 
 impl ApplyLog {
-    fn ids(self) -> (String, String) {
-        (format!("{:x}", self.cluster_id), format!("{:x}", self.member_id))
-    }
-
     /// Logs an entry that is about to be applied; `applied` is the index of the previous one.
     pub(crate) fn entry(self, committed: &machine::Committed, applied: u64) {
         let entry_type = match committed.payload {
@@ -46,18 +43,14 @@ impl ApplyLog {
 
     /// Logs a change of the cluster version.
     pub(crate) fn cluster_version(self, old: Option<Version>, new: Version) {
-        let (cluster_id, local_member_id) = self.ids();
+        let Self { cluster_id, member_id: local_member_id, .. } = self;
         let cluster_version = new.major_minor();
         match old {
-            None => tracing::info!(
-                cluster_id,
-                local_member_id,
-                cluster_version,
-                "set initial cluster version"
-            ),
+            None => {
+                tracing::info!(%cluster_id, %local_member_id, cluster_version, "set initial cluster version")
+            }
             Some(from) => tracing::info!(
-                cluster_id,
-                local_member_id,
+                %cluster_id, %local_member_id,
                 from = from.major_minor(),
                 to = cluster_version,
                 "updated cluster version"
@@ -74,43 +67,38 @@ impl ApplyLog {
         before: &Membership,
         after: &Membership,
     ) {
-        let (cluster_id, local_member_id) = self.ids();
+        let Self { cluster_id, member_id: local_member_id, .. } = self;
         let id = change.node_id;
         let (was, is) = (before.member(id), after.member(id));
-        let peer_id = format!("{id:x}");
+        let peer_id = MemberId(id);
         match (raftpb::ConfChangeType::try_from(change.r#type), was, is) {
             (Ok(raftpb::ConfChangeType::ConfChangeRemoveNode), Some(was), _) => tracing::info!(
-                cluster_id,
-                local_member_id,
-                removed_remote_peer_id = peer_id,
+                %cluster_id, %local_member_id,
+                removed_remote_peer_id = %peer_id,
                 removed_remote_peer_urls = ?log_format::url_texts(&was.peer_urls),
                 removed_remote_peer_is_learner = was.is_learner,
                 "removed member"
             ),
             (Ok(raftpb::ConfChangeType::ConfChangeRemoveNode), None, _) => tracing::warn!(
-                cluster_id,
-                local_member_id,
-                removed_remote_peer_id = peer_id,
+                %cluster_id, %local_member_id,
+                removed_remote_peer_id = %peer_id,
                 "skipped removing already removed member"
             ),
             (Ok(raftpb::ConfChangeType::ConfChangeUpdateNode), _, Some(is)) => tracing::info!(
-                cluster_id,
-                local_member_id,
-                updated_remote_peer_id = peer_id,
+                %cluster_id, %local_member_id,
+                updated_remote_peer_id = %peer_id,
                 updated_remote_peer_urls = ?log_format::url_texts(&is.peer_urls),
                 updated_remote_peer_is_learner = self.version.logs_learner_on_update().then_some(is.is_learner),
                 "updated member"
             ),
             (_, Some(was), Some(is)) if was.is_learner && !is.is_learner => tracing::info!(
-                cluster_id,
-                local_member_id,
-                promoted_member_id = peer_id,
+                %cluster_id, %local_member_id,
+                promoted_member_id = %peer_id,
                 "promote member"
             ),
             (_, _, Some(is)) => tracing::info!(
-                cluster_id,
-                local_member_id,
-                added_peer_id = peer_id,
+                %cluster_id, %local_member_id,
+                added_peer_id = %peer_id,
                 added_peer_peer_urls = ?log_format::url_texts(&is.peer_urls),
                 added_peer_is_learner = is.is_learner,
                 "added member"

@@ -11,6 +11,7 @@ use std::time::{Instant, UNIX_EPOCH};
 use config::flag::Agreement;
 use config::shared;
 use diagnosis::{Backups, Build, Facts, MemberInfo, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS};
+use ids::MemberId;
 use proto::etcdserverpb::AlarmType;
 
 use crate::access::Tokens;
@@ -44,7 +45,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     let unix_now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     let alarms = known.alarms.list(AlarmType::None.into());
     let alarms = alarms.iter().map(|alarm| {
-        (format!("{:x}", alarm.member_id), machine::alarm_name(alarm.alarm).to_string())
+        (MemberId(alarm.member_id).to_string(), machine::alarm_name(alarm.alarm).to_string())
     });
     let damaged = server.health.damage().into_iter().filter(|(_, is_damaged)| *is_damaged);
     let quarantined = server.health.quarantined.is_set().then_some("quarantine");
@@ -57,8 +58,8 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
     }
     let status = server.status();
     Facts {
-        id: format!("{:x}", server.local.member_id),
-        cluster_id: format!("{:x}", server.local.cluster_id),
+        id: server.local.member_id.to_string(),
+        cluster_id: server.local.cluster_id.to_string(),
         version: server.local.version.to_string(),
         is_retcd: true,
         build: Some(Build {
@@ -162,7 +163,7 @@ pub(crate) fn member_info(member: &machine::Member) -> MemberInfo {
         address::Url::parse(url).map_or_else(|_| url.clone(), |url| url.without_password())
     };
     MemberInfo {
-        id: format!("{:x}", member.id),
+        id: MemberId(member.id).to_string(),
         name: member.name.clone(),
         is_learner: member.is_learner,
         client_urls: member.client_urls.clone(),

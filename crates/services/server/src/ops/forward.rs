@@ -247,7 +247,7 @@ mod tests {
         let leader = loop {
             let known = server.cluster.get();
             if let Some(found) =
-                known.membership.members().find(|found| found.id != server.local.member_id)
+                known.membership.members().find(|found| found.id != server.local.member_id.0)
             {
                 break NodeId(found.id);
             }
@@ -266,7 +266,7 @@ mod tests {
         }
         let renewed = tokio::select! {
             renewed = timeout(server.config.request_timeout() / 2, &mut renewal) => renewed,
-            () = elect(NodeId(server.local.member_id), Role::Leader) => unreachable!("this is repeated for ever"),
+            () = elect(server.local.member_id, Role::Leader) => unreachable!("this is repeated for ever"),
         };
         assert!(matches!(renewed, Ok(Ok(ForwardedLease::BecameLeader))), "{renewed:?}");
         drop(renewal);

@@ -112,7 +112,7 @@ pub(crate) async fn move_leader(server: &Server, target: u64) -> Result<(), Main
     if server.cluster.get().membership.member(target).is_none_or(|member| member.is_learner) {
         return Err(MaintenanceError::BadTransferee);
     }
-    if target != server.local.member_id {
+    if target != server.local.member_id.0 {
         server.raft.move_leader(raft::NodeId(target)).await?;
         // The new leader reads this, and does not undo the transfer because of `--leader-priority`.
         let term = server.raft.status.term().0;

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use automation::MemberStatus;
-use machine::{ConfChangeContext, RequestError, ids};
+use machine::{ConfChangeContext, RequestError};
 use proto::etcdserverpb::Member;
 use raft::ConfChangeKind;
 use tokio::sync::{OwnedMutexGuard, oneshot};
@@ -130,7 +130,7 @@ pub(crate) async fn add(
 pub(crate) async fn remove(server: &Arc<Server>, id: u64) -> Result<Vec<Member>, MembershipError> {
     let prepare = || check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new());
     // Only the intact member serves while the others are quarantined, so it gets the request for its own removal.
-    if id == server.local.member_id && !server.storage.has_wrong_checksum() {
+    if id == server.local.member_id.0 && !server.storage.has_wrong_checksum() {
         prepare()?;
         check_source(server).await?;
     }
@@ -291,7 +291,7 @@ async fn wait_for_learner(server: &Server, id: u64) -> Result<(), MembershipErro
     wait_for_apply(&server.raft).await?;
     let mut retries = 0;
     loop {
-        match check_caught_up(&server.raft.followers().await?, id, server.local.member_id) {
+        match check_caught_up(&server.raft.followers().await?, id, server.local.member_id.0) {
             Err(MembershipError::LearnerNotReady) if retries < CATCH_UP_RETRIES => {}
             // Raft learns of a new member just after the state machine.
             Err(MembershipError::NotFound) if retries == 0 && is_learner(server, id) => {}
@@ -327,7 +327,7 @@ fn check_reconfig(
     }
     check(&ReconfigView {
         membership: &known.membership,
-        own: server.local.member_id,
+        own: server.local.member_id.0,
         connected: &connected,
         healthy: &healthy,
     })

@@ -36,7 +36,7 @@ pub(crate) async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
 }
 
 /// Asks the member of this cluster that has this URL.
-pub(crate) async fn ask(client: &PeerClient, url: &str, cluster_id: u64) -> PeerStatus {
+pub(crate) async fn ask(client: &PeerClient, url: &str, cluster_id: ids::ClusterId) -> PeerStatus {
     match client.get(url, STATUS_PATH, TIMEOUT).await {
         Ok(response) if response.status == StatusCode::NOT_FOUND => return PeerStatus::Unsupported,
         Ok(response) => {

@@ -54,7 +54,7 @@ async fn membership_changes_need_no_client() {
     let added = membership::add(server, PeerUrls::parse(&urls).unwrap(), true).await;
 
     let id = added.unwrap().0.unwrap().id;
-    let own = server.local.member_id;
+    let own = server.local.member_id.0;
     assert_eq!(membership::update(server, own, &urls).await, Err(MembershipError::PeerUrlExists));
     assert_eq!(membership::promote(server, id, None).await, Err(MembershipError::LearnerNotReady));
     assert_eq!(membership::promote(server, own, None).await, Err(MembershipError::NotLearner));

@@ -193,10 +193,7 @@ impl Host for TransportHost {
     }
 
     fn removed_from_cluster(&self, told_by: u64) {
-        tracing::error!(
-            told_by = format!("{told_by:x}"),
-            "the member has been permanently removed from the cluster"
-        );
+        tracing::error!(told_by = %ids::MemberId(told_by), "the member has been permanently removed from the cluster");
         self.removed.send_replace(true);
     }
 }

@@ -21,6 +21,7 @@ pub(crate) mod websocket_tasks;
 use std::sync::Arc;
 
 use automation::MemberStatus;
+use ids::{ClusterId, MemberId};
 use machine::{Member, Version};
 use proto::etcdserverpb::ResponseHeader;
 use tokio::sync::watch;
@@ -46,8 +47,8 @@ use websocket_tasks::WebSocketTasks;
 /// The identity of this member. It does not change while the member runs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct LocalMember {
-    pub(crate) cluster_id: u64,
-    pub(crate) member_id: u64,
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) member_id: MemberId,
     /// The etcd version that this member emulates.
     pub(crate) version: Version,
 }
@@ -109,14 +110,14 @@ impl Server {
     /// Returns all members but this one.
     pub(crate) fn other_members(&self) -> Vec<Member> {
         let known = self.cluster.get();
-        known.membership.members().filter(|m| m.id != self.local.member_id).cloned().collect()
+        known.membership.members().filter(|m| m.id != self.local.member_id.0).cloned().collect()
     }
 
     /// Returns a response header without a revision.
     pub(crate) fn bare_header(&self) -> ResponseHeader {
         ResponseHeader {
-            cluster_id: self.local.cluster_id,
-            member_id: self.local.member_id,
+            cluster_id: self.local.cluster_id.0,
+            member_id: self.local.member_id.0,
             revision: 0,
             raft_term: self.raft.status.term().0,
         }

@@ -300,7 +300,7 @@ impl RaftNode {
         let known = self.pipeline.cluster.get();
         let members = known.membership.members();
         LeaderView {
-            own: raft::NodeId(self.local.member_id),
+            own: self.local.member_id,
             leader: self.status.leader(),
             elected: self.status.elected(),
             election_timeout: self.config.heartbeat * self.config.election_ticks(),
@@ -335,9 +335,9 @@ impl RaftNode {
             return Err(RequestError::Unsupported.into());
         };
         tracing::info!(
-            local_member_id = format!("{:x}", self.local.member_id),
+            local_member_id = %self.local.member_id,
             raft_conf_change = conf_change_name(kind),
-            raft_conf_change_node_id = format!("{member_id:x}"),
+            raft_conf_change_node_id = %ids::MemberId(member_id),
             "applied a configuration change through raft"
         );
         Ok(members)
@@ -512,9 +512,9 @@ mod tests {
         let mut changes = server.cluster.changes();
         let founded = changes.wait_for(|known| known.membership.members().len() == 2).await;
         let ids: Vec<u64> = founded.unwrap().membership.members().map(|found| found.id).collect();
-        let other = ids.into_iter().find(|id| *id != server.local.member_id).unwrap();
+        let other = ids.into_iter().find(|id| *id != server.local.member_id.0).unwrap();
         let receive = |term, body| {
-            let (to, from) = (raft::NodeId(server.local.member_id), raft::NodeId(other));
+            let (to, from) = (server.local.member_id, raft::NodeId(other));
             let message = raft::Message { to, from, term: raft::Term(term), body };
             server.pipeline.node.send_all([Input::Received(message).into()]);
         };
@@ -556,9 +556,9 @@ mod tests {
         let mut changes = server.cluster.changes();
         let known = changes.wait_for(|known| known.membership.members().len() == 2).await;
         let ids: Vec<u64> = known.unwrap().membership.members().map(|found| found.id).collect();
-        let other = ids.into_iter().find(|id| *id != server.local.member_id).unwrap();
+        let other = ids.into_iter().find(|id| *id != server.local.member_id.0).unwrap();
         let receive = async |term, body| {
-            let (to, from) = (raft::NodeId(server.local.member_id), raft::NodeId(other));
+            let (to, from) = (server.local.member_id, raft::NodeId(other));
             let message = raft::Message { to, from, term: raft::Term(term), body };
             server.pipeline.node.send_all([Input::Received(message).into()]);
             while server.raft.status.term() != raft::Term(term) {

@@ -11,7 +11,7 @@ impl Server {
     pub(crate) fn status(&self) -> MemberStatus {
         let Self { config, health, peers, storage, .. } = self;
         let age = |id: &u64| peers.active_since(*id).map(|since| since.elapsed());
-        let is_connected = |id: &u64| *id == self.local.member_id || age(id).is_some();
+        let is_connected = |id: &u64| *id == self.local.member_id.0 || age(id).is_some();
         let is_stable = |id: &u64| age(id) >= Some(pre_stop::STABLE_AFTER);
         let is_flapping = |id: &u64| {
             let times = age(id).zip(peers.transport().and_then(|all| all.losses(*id)[1]));
@@ -22,7 +22,7 @@ impl Server {
         let space = health.space.borrow().clone();
         let is_defragmenting = *health.defragmentations.borrow() > 0;
         MemberStatus {
-            member_id: Some(self.local.member_id),
+            member_id: Some(self.local.member_id.0),
             token: config.initial_cluster_token.clone(),
             learner_serves_reads: config.learner_serve_reads,
             leader_priority: config.leader_priority,

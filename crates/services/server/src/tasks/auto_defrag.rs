@@ -88,7 +88,7 @@ impl AutoDefrag {
     async fn take_turn(&mut self, server: &Server, due: Due) -> Option<Announcement> {
         let turn = async || {
             let peers = peer_status::fetch(server).await;
-            policy::turn(server.local.member_id, server.raft.status.leader().0, &peers, due)
+            policy::turn(server.local.member_id.0, server.raft.status.leader().0, &peers, due)
         };
         match turn().await {
             Turn::Go => {
@@ -98,10 +98,7 @@ impl AutoDefrag {
             }
             Turn::After(member) if self.waits_for != Some(member) => {
                 self.waits_for = Some(member);
-                tracing::info!(
-                    member_id = format!("{member:x}"),
-                    "automatic defragmentation waits for another member"
-                );
+                tracing::info!(member_id = %ids::MemberId(member), "automatic defragmentation waits for another member");
             }
             Turn::After(_) | Turn::AfterFollowers => {}
         }
@@ -124,7 +121,7 @@ fn sample(server: &Server) -> Sample {
 
 /// Clears the NOSPACE alarm of this member. Only a member itself knows its size, its quota and its free disk space.
 async fn disarm_if_there_is_room(server: &Server) {
-    let member_id = server.local.member_id;
+    let member_id = server.local.member_id.0;
     let active = server.cluster.get().alarms.list(AlarmType::Nospace.into());
     let Some(&alarm) = active.iter().find(|alarm| alarm.member_id == member_id) else { return };
     let size_bytes = server.storage.backend.size_when_committed();

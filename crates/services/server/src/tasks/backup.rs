@@ -300,13 +300,13 @@ fn standing(handles: &Handles) -> Standing {
         is_current: leader != raft::NodeId::NONE && handles.server.health.stalled().is_none(),
         is_damaged: is_damaged(handles),
         has_mismatch: handles.server.health.mismatch.is_set(),
-        turn: backup::turn(handles.server.local.member_id, leader.0, members),
+        turn: backup::turn(handles.server.local.member_id.0, leader.0, members),
     }
 }
 
 /// Returns true if this member is quarantined, its database is damaged, or a corruption check has raised an alarm for it.
 fn is_damaged(handles: &Handles) -> bool {
-    let own = handles.server.local.member_id;
+    let own = handles.server.local.member_id.0;
     let status = handles.server.status();
     status.has_wrong_data() || handles.server.cluster.get().has_alarm(own, AlarmType::Corrupt)
 }

@@ -142,7 +142,7 @@ fn versions(server: &Server, others: &[(u64, Option<Version>)]) -> Option<Vec<Ve
     let mut versions = vec![server.local.version];
     for &(id, version) in others {
         if version.is_none() {
-            tracing::warn!(remote_member_id = format!("{id:x}"), "failed to get version");
+            tracing::warn!(remote_member_id = %ids::MemberId(id), "failed to get version");
         }
         versions.push(version?);
     }

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
+use ids::{ClusterId, MemberId};
 use mvcc::RevisionHash;
 use peer::answers::PeerHash;
 use peer::{Dialler, PeerClient, Question, answers};
@@ -32,11 +33,11 @@ use crate::state::Server;
 
 /// Why the check at start failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum InitialCheckError {
-    #[error("{member_id:x} found data inconsistency with peers")]
-    Inconsistent { member_id: u64 },
-    #[error("{member_id:x} failed to fetch hash ({reason})")]
-    Hash { member_id: u64, reason: String },
+pub enum InitialCheckError {
+    #[error("{member_id} found data inconsistency with peers")]
+    Inconsistent { member_id: MemberId },
+    #[error("{member_id} failed to fetch hash ({reason})")]
+    Hash { member_id: MemberId, reason: String },
 }
 
 /// Another member and its answer.
@@ -54,8 +55,7 @@ pub(crate) async fn check_at_start(
     dialler: &Dialler,
 ) -> Result<(), InitialCheckError> {
     let id = parts.member_id;
-    let local_member_id = format!("{id:x}");
-    tracing::info!(local_member_id, "starting initial corruption check");
+    tracing::info!(local_member_id = %id, "starting initial corruption check");
     let store = parts.machine.reader();
     let hashed = tokio::task::spawn_blocking(move || store.hash_kv(0)).await;
     let failed = |reason| InitialCheckError::Hash { member_id: id, reason };
@@ -80,7 +80,7 @@ pub(crate) async fn check_at_start(
     if differing(own, &peers) > 0 {
         return Err(InitialCheckError::Inconsistent { member_id: id });
     }
-    tracing::info!(local_member_id, "initial corruption checking passed; no corruption");
+    tracing::info!(local_member_id = %id, "initial corruption checking passed; no corruption");
     Ok(())
 }
 
@@ -90,10 +90,10 @@ fn differing(own: RevisionHash, peers: &[Peer]) -> usize {
     for peer in peers {
         let Some(hash) = peer.hash.filter(|hash| hash.hash != own.hash) else { continue };
         let (remote_peer_id, local, remote) =
-            (format!("{:x}", peer.id), own.compact_revision, hash.compact_revision);
+            (MemberId(peer.id), own.compact_revision, hash.compact_revision);
         if local == remote {
             tracing::warn!(
-                remote_peer_id,
+                %remote_peer_id,
                 local_member_revision = own.revision,
                 local_member_hash = own.hash,
                 remote_peer_hash = hash.hash,
@@ -102,7 +102,7 @@ fn differing(own: RevisionHash, peers: &[Peer]) -> usize {
             differing += 1;
         } else {
             tracing::warn!(
-                remote_peer_id,
+                %remote_peer_id,
                 local_member_compact_revision = local,
                 remote_peer_compact_revision = remote,
                 "found different compact revision values from remote peer"
@@ -135,7 +135,7 @@ pub(crate) async fn check(server: &Server) -> Result<(), MaintenanceError> {
     let peers = ask(server, before.hashed.revision).await;
     server.raft.linearizable().await?;
     let after = hash_kv(&server.storage, 0).await?;
-    if let Some(id) = suspect(server.local.member_id, &before, &after, &peers) {
+    if let Some(id) = suspect(server.local.member_id.0, &before, &after, &peers) {
         raise_corrupt_alarm(server, id).await;
     }
     let checked = peers.iter().filter(|peer| peer.hash.is_some()).count();
@@ -165,19 +165,19 @@ fn suspect(
     }
     for Peer { id, hash } in peers {
         let Some(hash) = hash else { continue };
-        let remote_peer_id = format!("{id:x}");
+        let remote_peer_id = MemberId(*id);
         if hash.current_revision > after.current_revision {
             tracing::warn!(
                 leader_revision = after.current_revision,
                 follower_revision = hash.current_revision,
-                remote_peer_id,
+                %remote_peer_id,
                 "revision from follower must be less than or equal to leader's"
             );
         } else if hash.compact_revision > second.compact_revision {
             tracing::warn!(
                 leader_compact_revision = second.compact_revision,
                 follower_compact_revision = hash.compact_revision,
-                remote_peer_id,
+                %remote_peer_id,
                 "compact revision from follower must be less than or equal to leader's"
             );
         } else if hash.compact_revision == first.compact_revision && hash.hash != first.hash {
@@ -185,7 +185,7 @@ fn suspect(
                 compact_revision = first.compact_revision,
                 leader_hash = first.hash,
                 follower_hash = hash.hash,
-                remote_peer_id,
+                %remote_peer_id,
                 "same compact revision then hashes must match"
             );
         } else {
@@ -225,7 +225,7 @@ pub(crate) async fn check_compactions(server: &Server, checked: &mut i64) {
             continue;
         }
         count += 1;
-        match verdict(server.local.member_id, own, &peers) {
+        match verdict(server.local.member_id.0, own, &peers) {
             Verdict::Equal => *checked = own.revision,
             Verdict::Incomplete => {
                 tracing::info!(
@@ -266,7 +266,7 @@ fn verdict(own_id: u64, own: RevisionHash, peers: &[Peer]) -> Verdict {
                 None => "no response",
                 Some(_) => "the peer's CompactRevision doesn't match leader's",
             };
-            tracing::warn!(remote_peer_id = format!("{id:x}"), reason, "Skipped peer's hash");
+            tracing::warn!(remote_peer_id = %MemberId(*id), reason, "Skipped peer's hash");
             continue;
         };
         compared += 1;
@@ -298,8 +298,7 @@ fn verdict(own_id: u64, own: RevisionHash, peers: &[Peer]) -> Verdict {
 
 /// Raises the CORRUPT alarm for a member. In 3.5 the alarm names no member, so the log has to.
 async fn raise_corrupt_alarm(server: &Server, member_id: u64) {
-    let suspect = format!("{member_id:x}");
-    tracing::error!(suspect, "raising the alarm CORRUPT");
+    tracing::error!(suspect = %MemberId(member_id), "raising the alarm CORRUPT");
     let member_id = if server.local.version.names_corrupt_member() { member_id } else { 0 };
     if let Err(error) = alarms::raise(&server.raft, member_id, AlarmType::Corrupt).await {
         // The next check finds it again.
@@ -324,9 +323,9 @@ async fn ask(server: &Server, revision: i64) -> Vec<Peer> {
 /// Asks the other members for their hashes.
 struct HashClient<'a> {
     client: &'a PeerClient,
-    cluster_id: u64,
+    cluster_id: ClusterId,
     /// This member, which is not asked.
-    member_id: u64,
+    member_id: MemberId,
     /// Timeout for one answer.
     limit: Duration,
 }
@@ -334,7 +333,7 @@ struct HashClient<'a> {
 impl HashClient<'_> {
     async fn peers(&self, members: &[(u64, Vec<String>)], revision: i64) -> Vec<Peer> {
         let mut peers = Vec::new();
-        for (id, urls) in members.iter().filter(|(id, _)| *id != self.member_id) {
+        for (id, urls) in members.iter().filter(|(id, _)| *id != self.member_id.0) {
             let mut hash = None;
             for url in urls {
                 hash = self.hash_of(url, revision).await;

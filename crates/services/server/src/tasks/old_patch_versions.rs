@@ -21,7 +21,7 @@ pub(crate) async fn watch(server: Arc<Server>) {
     loop {
         for (id, version, safe) in seen.update(&peer_status::versions(&server).await) {
             tracing::warn!(
-                remote_member_id = format!("{id:x}"),
+                remote_member_id = %ids::MemberId(id),
                 remote_version = %version,
                 lowest_safe_version = %safe,
                 "a member runs an etcd release that applies some requests differently, so its data can diverge; \

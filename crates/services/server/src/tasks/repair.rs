@@ -191,7 +191,7 @@ fn report(server: &Server, cause: Cause, waiting: Option<&str>) {
     }
 }
 
-pub(crate) fn replacement_steps(config: &Config, member_id: u64) -> String {
+pub(crate) fn replacement_steps(config: &Config, member_id: ids::MemberId) -> String {
     let urls: Vec<_> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
     let wal_dir = config
         .has_dedicated_wal_dir()
@@ -207,7 +207,7 @@ pub(crate) fn replacement_steps(config: &Config, member_id: u64) -> String {
     };
     format!(
         "To replace it while the other members are healthy, with ETCDCTL_ENDPOINTS set to one of them: \
-         check its disk, run `etcdctl member remove {member_id:x}`, stop it, move {}{} \
+         check its disk, run `etcdctl member remove {member_id}`, stop it, move {}{} \
          away, {start}.",
         config.member_dir().display(),
         wal_dir.unwrap_or_default(),

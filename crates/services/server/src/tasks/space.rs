@@ -77,7 +77,7 @@ async fn collect_facts(server: &Arc<Server>) -> Facts {
     let (known, commit) = (server.cluster.get(), server.raft.status.commit().0);
     let (mut facts, mut requests) = (Facts::default(), JoinSet::new());
     for member in known.membership.members().filter(|member| !member.is_learner) {
-        if member.id == server.local.member_id {
+        if member.id == server.local.member_id.0 {
             facts.is_voter = true;
             continue;
         }

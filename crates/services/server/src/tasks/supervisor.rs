@@ -19,7 +19,7 @@ use crate::state::Server;
 pub(crate) async fn run(server: Arc<Server>) {
     let (config, status) = (&server.config, &server.raft.status);
     let mut supervisor = Supervisor::new(Settings {
-        member_id: server.local.member_id,
+        member_id: server.local.member_id.0,
         election: config.election,
         leader_priority: config.leader_priority,
         promotes_learners: config.auto_promote_learners,

@@ -9,6 +9,7 @@
 
 use backend::Writer;
 use backend::schema::{members, to_go_json};
+use ids::MemberId;
 use proto::raftpb::{ConfChange, ConfChangeType};
 use serde::{Deserialize, Serialize};
 
@@ -102,8 +103,9 @@ impl Change {
             .map_err(|error| format!("context of a conf change: {error}"))?;
         if member.id != change.node_id {
             return Err(format!(
-                "conf change of node {:x} has the context of member {:x}",
-                change.node_id, member.id
+                "conf change of node {} has the context of member {}",
+                MemberId(change.node_id),
+                MemberId(member.id)
             ));
         }
         Ok(match kind {

@@ -21,6 +21,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use backend::schema::to_go_json;
+use ids::MemberId;
 use serde::{Deserialize, Serialize};
 use v2store::{CLUSTER, Expiry, NodeView, Store};
 
@@ -125,12 +126,12 @@ pub(crate) fn publish_member(
 
 /// Removes a member, and records that its id must not be used again.
 pub(crate) fn remove_member(store: &mut Store, id: u64) -> Result<(), v2store::Error> {
-    store.delete(&format!("{MEMBERS}/{id:x}"), true, true, NOW)?;
+    store.delete(&format!("{MEMBERS}/{}", MemberId(id)), true, true, NOW)?;
     add_removed(store, id)
 }
 
 fn add_removed(store: &mut Store, id: u64) -> Result<(), v2store::Error> {
-    store.create(&format!("{REMOVED}/{id:x}"), Some(""), false, NEVER, NOW).map(drop)
+    store.create(&format!("{REMOVED}/{}", MemberId(id)), Some(""), false, NEVER, NOW).map(drop)
 }
 
 /// Sets the cluster version.
@@ -255,7 +256,7 @@ pub(crate) fn membership_of(store: &Store) -> Result<Membership, OpenError> {
 }
 
 fn raft_attributes_path(member_id: u64) -> String {
-    format!("{MEMBERS}/{member_id:x}/raftAttributes")
+    format!("{MEMBERS}/{}/raftAttributes", MemberId(member_id))
 }
 
 fn parse_id(text: &str) -> Result<u64, OpenError> {
@@ -271,7 +272,7 @@ pub(crate) fn parse_attributes_path(path: &str) -> Option<u64> {
 
 /// Returns the key under which a member publishes its attributes; see [`parse_attributes_path`].
 pub(crate) fn attributes_path(member_id: u64) -> String {
-    format!("{MEMBERS}/{member_id:x}/attributes")
+    format!("{MEMBERS}/{}/attributes", MemberId(member_id))
 }
 
 /// Returns the value that a member publishes under this key.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use backend::schema::Bucket;
 use bytes::Bytes;
 use machine::{
-    Applied, ConfChangeContext, Effect, Machine, Member, Options, Payload, Quota, Version, ids,
+    Applied, ConfChangeContext, Effect, Machine, Member, Options, Payload, Quota, Version,
 };
 use prost::Message;
 use proto::etcdserverpb::compare::TargetUnion;

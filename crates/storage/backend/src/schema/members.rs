@@ -3,6 +3,7 @@
 //! Keys are member ids in lower-case hex without leading zeros. Rows of current members are JSON.
 
 use bytes::Bytes;
+use ids::MemberId;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Bucket;
@@ -60,7 +61,7 @@ pub fn all(view: &View) -> Result<Vec<MemberRow>, Error> {
             return Err(view.corrupt(
                 Bucket::Members,
                 &key,
-                format!("the row is of member {:x}", member.id),
+                format!("the row is of member {}", MemberId(member.id)),
             ));
         }
         members.push(member);
@@ -109,12 +110,12 @@ pub fn clear(writer: &mut Writer) -> Result<(), Error> {
 }
 
 fn key_of(id: u64) -> Bytes {
-    Bytes::from(format!("{id:x}"))
+    Bytes::from(MemberId(id).to_string())
 }
 
 fn parse_id(key: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(key).ok()?;
     let id = u64::from_str_radix(text, 16).ok()?;
     // Accept only the form that `key_of` writes: no signs, capitals or leading zeros.
-    (format!("{id:x}") == text).then_some(id)
+    (MemberId(id).to_string() == text).then_some(id)
 }

@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 
 use bootstrap::Beginning;
 use bytes::Bytes;
-use machine::{ConfChangeContext, Member, Membership, ids};
+use ids::{ClusterId, MemberId};
+use machine::{ConfChangeContext, Member, Membership};
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::membershippb::ClusterVersionSetRequest;
 use raft::{ConfChange, ConfChangeKind, NodeId};
@@ -41,7 +42,7 @@ enum Task {
 /// The operator, with the steps that are still to be done.
 #[derive(Debug)]
 pub(super) struct Operator {
-    cluster_id: u64,
+    cluster_id: ClusterId,
     next_node: u64,
     tasks: VecDeque<Task>,
     is_replacing: bool,
@@ -50,7 +51,7 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    pub(super) fn new(cluster_id: u64, next_node: u64, changes_flags: bool) -> Self {
+    pub(super) fn new(cluster_id: ClusterId, next_node: u64, changes_flags: bool) -> Self {
         let tasks = if changes_flags { vec![Task::Rise] } else { Vec::new() };
         Self { cluster_id, next_node, tasks: tasks.into(), is_replacing: false, changed: 0 }
     }
@@ -163,7 +164,7 @@ impl World {
         let seconds = self.env.now_us() / 1_000_000;
         let raft_id = ids::added_member_id(&[url(id)], seconds);
         let beginning =
-            Beginning::Join { cluster_id: self.operator.cluster_id, member_id: raft_id };
+            Beginning::Join { cluster_id: self.operator.cluster_id, member_id: MemberId(raft_id) };
         self.env.routes.insert(raft_id, id);
         self.nodes.insert(id, Node::new(id, raft_id, beginning, &mut self.env));
         self.operator.tasks.push_back(Task::Add(id));

@@ -27,6 +27,7 @@ use backup_format::{
     Stored, Time,
 };
 use bytes::Bytes;
+use ids::{ClusterId, MemberId};
 use proto::etcdserverpb::internal_raft_request::Request;
 use proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
@@ -190,8 +191,8 @@ impl World {
     fn new(seed: u64, change: impl Fn(&mut Settings)) -> Self {
         let member = |member_id| {
             let mut settings = Settings {
-                cluster_id: 7,
-                member_id,
+                cluster_id: ClusterId(7),
+                member_id: MemberId(member_id),
                 member_name: format!("m{member_id}"),
                 history_ids: HistoryIds::new(seed * 10 + member_id),
                 version: "3.5.30".to_owned(),
@@ -354,7 +355,7 @@ impl World {
             is_current: true,
             is_damaged: member.is_damaged,
             has_mismatch: self.has_mismatch,
-            turn: backup::turn(member.settings.member_id, LEADER, 1..=3),
+            turn: backup::turn(member.settings.member_id.0, LEADER, 1..=3),
         };
         for action in member.backups.poll(&clock, standing) {
             self.schedule(at, Task::Begin(action));
@@ -544,7 +545,7 @@ impl World {
                 member.backups.status();
             let history_ids = member.backups.history_ids().clone();
             Peer {
-                id: member.settings.member_id,
+                id: member.settings.member_id.0,
                 is_backing_up,
                 is_archiving,
                 log_backup,
@@ -580,7 +581,7 @@ impl World {
         let spooled = capture.spool(&member.settings, &member.disk.dir(), &mut |_, _| Ok(()));
         assert_eq!(member.disk.dir().list().unwrap(), [], "the copy has kept its name");
         let (mut manifest, mut spool) = spooled.map_err(|error| error.to_string())?;
-        self.copies.extend(manifest.base.is_none().then_some(member.settings.member_id));
+        self.copies.extend(manifest.base.is_none().then_some(member.settings.member_id.0));
         // Only the names and the manifest show the encryption.
         let recipients = member.settings.recipients.clone();
         manifest.stored = (!recipients.is_empty()).then(|| Stored {

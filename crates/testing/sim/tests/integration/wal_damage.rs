@@ -111,7 +111,10 @@ impl Voter {
         let founding = Founding::new(members, "token");
         let member_id = founding.member(names[0]).unwrap().id;
         let options = bootstrap::Options {
-            beginning: Beginning::Join { cluster_id: founding.cluster_id, member_id },
+            beginning: Beginning::Join {
+                cluster_id: founding.cluster_id,
+                member_id: ids::MemberId(member_id),
+            },
             wal: wal::Options { segment_bytes: 8192 },
             backend: backend::Options { page_size: 1024, initial_map_bytes: 0, sync: true },
             machine: machine::Options::new(0, version),

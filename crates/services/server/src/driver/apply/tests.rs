@@ -54,7 +54,7 @@ async fn simple_tokens_end_when_users_changed_before_the_installed_snapshot() {
     assert!(server.raft.status.applied().0 < index);
     let received = snap_dir(behind.path()).join(backend::snapshot_db_name(index));
     std::fs::copy(sent, received).unwrap();
-    let (own, leader) = (NodeId(server.local.member_id), NodeId(77));
+    let (own, leader) = (server.local.member_id, NodeId(77));
     let mut voters = vec![own, leader];
     voters.sort_unstable();
     let metadata = SnapshotMetadata {

@@ -67,7 +67,7 @@ pub(super) const STATE: &[Metric] = &[
         "Active alarms.",
         |s, out| {
             for alarm in s.server.cluster.get().alarms.list(AlarmType::None as i32) {
-                let id = format!("{:x}", alarm.member_id);
+                let id = ids::MemberId(alarm.member_id).to_string();
                 out.value(&[&machine::alarm_name(alarm.alarm), &id], INFO);
             }
         },

@@ -71,11 +71,11 @@ impl<'a> Scrape<'a> {
         Self {
             server,
             metrics,
-            local_id: format!("{:x}", server.local.member_id),
+            local_id: server.local.member_id.to_string(),
             size: server.storage.backend.size(),
             watches,
             pending_watch_responses,
-            peers: peers.map(|(id, peer)| (format!("{id:x}"), peer)).collect(),
+            peers: peers.map(|(id, peer)| (ids::MemberId(id).to_string(), peer)).collect(),
             methods: requests::exported_methods(&metrics.calls),
             process: Process::read(),
         }

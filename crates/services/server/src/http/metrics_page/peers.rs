@@ -152,8 +152,8 @@ pub(super) const PEERS: &[Metric] = &[
 
 fn known_peers(scrape: &Scrape<'_>, out: &mut Family<'_>) {
     let cluster = scrape.server.cluster.get();
-    let mut known: Vec<(String, bool)> =
-        cluster.membership.members().map(|member| (format!("{:x}", member.id), true)).collect();
+    let members = cluster.membership.members().map(|member| ids::MemberId(member.id));
+    let mut known: Vec<_> = members.map(|id| (id.to_string(), true)).collect();
     // Removed members stay on the page, as in etcd.
     for (id, _) in &scrape.peers {
         if !known.iter().any(|(known, _)| known == id) {

@@ -52,7 +52,7 @@ pub(super) async fn promote(server: &Server, head: &Parts, id: &str) -> Response
         return error(StatusCode::NOT_FOUND, &text);
     };
     if let Err(refusal) = authorize(server, id, &head.headers).await {
-        tracing::warn!(member_id = format!("{id:x}"), error = %refusal, "failed to promote a member");
+        tracing::warn!(member_id = %ids::MemberId(id), error = %refusal, "failed to promote a member");
         let status = match refusal == auth::Error::PermissionDenied {
             true => StatusCode::FORBIDDEN,
             false => StatusCode::UNAUTHORIZED,
@@ -111,7 +111,8 @@ async fn authorize(server: &Server, id: u64, headers: &HeaderMap) -> Result<(), 
     }
     let (known, has_token) = (server.cluster.get(), credentials.token().is_some());
     let mut responses = FuturesUnordered::new();
-    for member in known.membership.members().filter(|member| member.id != server.local.member_id) {
+    let own = server.local.member_id.0;
+    for member in known.membership.members().filter(|member| member.id != own) {
         for url in &member.peer_urls {
             responses.push(may_have_forwarded(server, url, id, has_token));
         }
@@ -277,7 +278,7 @@ mod tests {
         let mut changes = server.cluster.changes();
         let known = changes.wait_for(|known| known.membership.members().len() == 2).await;
         let ids: Vec<u64> = known.unwrap().membership.members().map(|found| found.id).collect();
-        let leader = NodeId(ids.into_iter().find(|id| *id != server.local.member_id).unwrap());
+        let leader = NodeId(ids.into_iter().find(|id| *id != server.local.member_id.0).unwrap());
         server.access.set_rights(&rights);
         let confirms = async |id: u64| {
             send(&member, "GET", &format!("/members/promote/{id}/forwarded"), "").await.0

@@ -104,7 +104,7 @@ async fn status(
     let usage = usage::collect(server, watching, grouping, usage::Scan::Recent, TABLE_ROWS).await?;
     let cluster = cluster(server).await;
     Ok(json!({
-        "id": format!("{:x}", server.local.member_id),
+        "id": server.local.member_id.to_string(),
         "diagnosis": diagnose(&cluster),
         "members": cluster.members,
         "usage": usage,

@@ -3,6 +3,7 @@
 use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use ids::MemberId;
 use proto::etcdserverpb;
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +28,7 @@ struct Member {
 impl From<etcdserverpb::Member> for Member {
     fn from(member: etcdserverpb::Member) -> Self {
         let etcdserverpb::Member { id, name, peer_urls, client_urls, .. } = member;
-        Self { id: format!("{id:x}"), name, peer_urls, client_urls }
+        Self { id: MemberId(id).to_string(), name, peer_urls, client_urls }
     }
 }
 
@@ -159,8 +160,8 @@ fn failure(api: Api<'_>, error: MembershipError, id: u64) -> Failure {
     } else if error != MembershipError::NotFound {
         Failure::Raft(error.to_string())
     } else if api.server.cluster.get().membership.is_removed(id) {
-        Failure::Message(StatusCode::GONE, format!("Member permanently removed: {id:x}"))
+        Failure::Message(StatusCode::GONE, format!("Member permanently removed: {}", MemberId(id)))
     } else {
-        no_such_member(&format!("{id:x}"))
+        no_such_member(&MemberId(id).to_string())
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
 use backend::schema::to_go_json;
+use ids::MemberId;
 use serde::Serialize;
 
 use super::{Api, Failure, json, not_found, now, refuse_method};
@@ -56,7 +57,7 @@ fn own(api: Api<'_>) -> String {
     let led_for = elected.unwrap_or_else(|| now().saturating_sub(started));
     let own = Own {
         name: &api.server.config.name,
-        id: format!("{:x}", api.server.local.member_id),
+        id: api.server.local.member_id.to_string(),
         state: if is_leader { "StateLeader" } else { "StateFollower" },
         start_time: gotext::format_time(started),
         leader_info: LeaderInfo {
@@ -71,7 +72,7 @@ fn own(api: Api<'_>) -> String {
 }
 
 fn leader_name(id: u64) -> String {
-    if id == 0 { String::new() } else { format!("{id:x}") }
+    if id == 0 { String::new() } else { MemberId(id).to_string() }
 }
 
 /// Returns the followers of this member, which leads.
@@ -100,9 +101,9 @@ fn followers(api: Api<'_>) -> String {
         fail: u64,
         success: u64,
     }
-    let own = api.server.local.member_id;
+    let own = api.server.local.member_id.0;
     let known = api.server.cluster.get();
     let others = known.membership.members().filter(|member| member.id != own);
-    let followers = others.map(|member| (format!("{:x}", member.id), Follower::default()));
-    to_go_json(&Leader { leader: format!("{own:x}"), followers: followers.collect() })
+    let followers = others.map(|member| (MemberId(member.id).to_string(), Follower::default()));
+    to_go_json(&Leader { leader: MemberId(own).to_string(), followers: followers.collect() })
 }

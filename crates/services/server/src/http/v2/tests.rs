@@ -283,7 +283,7 @@ async fn v2_member_changes_have_etcds_statuses_and_stop_when_v3_auth_is_on() {
     let urls = format!(r#"{{"peerURLs":["{url}"]}}"#);
     let added = membership::add(server, PeerUrls::parse(&[url]).unwrap(), true).await;
     let learner = format!("/members/{:x}", added.unwrap().0.unwrap().id);
-    let own = format!("/members/{:x}", server.local.member_id);
+    let own = format!("/members/{:x}", server.local.member_id.0);
     let requests = [
         ("PUT", &*own, &*urls, "", 409),
         ("PUT", &learner, &urls.replace("learner", "moved"), "", 204),

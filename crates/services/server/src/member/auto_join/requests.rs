@@ -8,6 +8,7 @@ use std::sync::Arc;
 use automation::join::{Cluster, Peer, Reply, Wait};
 use axum::http::StatusCode;
 use client::Client;
+use ids::{ClusterId, MemberId};
 use machine::Member;
 use peer::{Answer, Dialler, MemberRow, PeerClient, answers};
 use proto::etcdserverpb::{AuthStatusRequest, MemberAddRequest};
@@ -65,6 +66,7 @@ impl<'a> Requests<'a> {
                         Err(error) => Reply::Silent(error.to_string()),
                     };
                     if let Reply::Running { cluster_id, .. } = reply {
+                        let cluster_id = ClusterId(cluster_id);
                         status = peer_status::ask(&client, url, cluster_id).await.known().cloned();
                     }
                     if !matches!(reply, Reply::Silent(_)) {
@@ -107,8 +109,10 @@ impl<'a> Requests<'a> {
         let id = list.header.map_or(0, |header| header.cluster_id);
         if id != cluster.id {
             return Err(Wait::Refused(format!(
-                "the advertised client URL {} leads to cluster {id:x} instead of {:x}",
-                self.endpoint, cluster.id
+                "the advertised client URL {} leads to cluster {} instead of {}",
+                self.endpoint,
+                ClusterId(id),
+                ClusterId(cluster.id)
             )));
         }
         self.clients.insert(self.endpoint.clone(), client);
@@ -168,10 +172,7 @@ impl<'a> Requests<'a> {
     pub(super) async fn remove(&mut self, id: u64) -> Result<(), Wait> {
         let removed = self.client()?.member_remove(id).await;
         removed.map_err(|error| self.change_failed(&error))?;
-        tracing::info!(
-            removed_member_id = format!("{id:x}"),
-            "auto-join: removed the member that had this member's peer URL"
-        );
+        tracing::info!(removed_member_id = %MemberId(id), "auto-join: removed the member that had this member's peer URL");
         Ok(())
     }
 
@@ -185,10 +186,7 @@ impl<'a> Requests<'a> {
         let added = added.map_err(|error| self.change_failed(&error))?;
         let no_member = || Wait::Refused("the response to `member add` has no member".to_owned());
         let id = added.member.ok_or_else(no_member)?.id;
-        tracing::info!(
-            local_member_id = format!("{id:x}"),
-            "auto-join: added this member as a learner"
-        );
+        tracing::info!(local_member_id = %MemberId(id), "auto-join: added this member as a learner");
         Ok((id, added.members.into_iter().map(MemberRow::from).collect()))
     }
 
@@ -249,7 +247,7 @@ async fn read_password(path: &Path) -> Result<String, Wait> {
 
 fn read_reply(response: &Answer) -> Reply {
     let running = || {
-        let cluster_id = response.cluster_id()?;
+        let cluster_id = response.cluster_id()?.0;
         let rows = answers::members(&response.body).ok()?;
         Some(Reply::Running { cluster_id, members: rows.into_iter().map(Member::from).collect() })
     };

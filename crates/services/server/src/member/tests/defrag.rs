@@ -162,7 +162,7 @@ async fn full_member_defragments_and_clears_only_its_own_nospace_alarm() {
     let server = Arc::clone(&member.server);
     while put_bytes(&server, "key", VALUE_BYTES).await.is_ok() {}
     server.raft.commit().await.unwrap();
-    let (own, other) = (server.local.member_id, server.local.member_id ^ 1);
+    let (own, other) = (server.local.member_id.0, server.local.member_id.0 ^ 1);
     let alarmed = |kind: AlarmType| -> Vec<u64> {
         server.cluster.get().alarms.list(kind.into()).iter().map(|alarm| alarm.member_id).collect()
     };

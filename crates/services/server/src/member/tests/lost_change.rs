@@ -17,7 +17,7 @@ async fn lost_membership_change_gives_up_its_turn_in_the_next_term() {
     let server = &learner.server;
     let urls = [format!("unix://{}", folders[1].path().join(PEERS).display())];
     // It is not polled again, so its timeout cannot end the turn.
-    let mut lost = Box::pin(membership::update(server, server.local.member_id, &urls));
+    let mut lost = Box::pin(membership::update(server, server.local.member_id.0, &urls));
     assert!(tokio::time::timeout(Duration::from_millis(10), &mut lost).await.is_err());
     assert!(server.raft.conf_change_turn.try_lock().is_err());
     let leader = Box::pin(Member::start(config(LEADER, folders[0].path(), PEERS))).await.unwrap();

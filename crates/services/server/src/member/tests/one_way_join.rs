@@ -114,7 +114,7 @@ async fn member_joins_although_it_cannot_dial_the_leader() {
         })
         .await;
         let joiner = join(&leader, config(JOINER, folders[1].path(), PEERS)).await;
-        let received = joiner.server.metrics.peers.of(leader.server.local.member_id);
+        let received = joiner.server.metrics.peers.of(leader.server.local.member_id.0);
         // A snapshot is counted after raft has got it, so the member can be ready first.
         let is_counted = || (received.snapshots_received.succeeded.get() > 0) == needs_database;
         until("a snapshot is received if and only if the log is compacted", is_counted).await;

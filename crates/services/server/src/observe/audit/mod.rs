@@ -107,9 +107,9 @@ impl State {
 
 impl Audit {
     /// Creates a log that is off.
-    pub(crate) fn new(member_id: u64) -> Self {
+    pub(crate) fn new(member_id: ids::MemberId) -> Self {
         let shared = Arc::new(Shared::default());
-        shared.lock().member = format!("{member_id:x}");
+        shared.lock().member = member_id.to_string();
         Self { is_on: AtomicBool::new(false), includes_reads: AtomicBool::new(false), shared }
     }
 

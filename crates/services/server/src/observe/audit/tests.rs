@@ -23,7 +23,7 @@ impl Write for Output {
 
 fn start() -> (Audit, Sender<()>, Receiver<Vec<u8>>) {
     let ((gate, closed), (written, batches)) = (channel(), channel());
-    let audit = Audit::new(0xab);
+    let audit = Audit::new(ids::MemberId(0xab));
     audit.configure(vec![Box::new(Output(closed, written))], false, None).unwrap();
     (audit, gate, batches)
 }

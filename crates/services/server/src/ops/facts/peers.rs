@@ -7,6 +7,7 @@ use address::Url;
 use diagnosis::{Facts, Link, PeerFacts};
 use futures_util::future::join_all;
 use http::StatusCode;
+use ids::MemberId;
 
 use crate::state::Server;
 
@@ -25,10 +26,10 @@ pub(crate) async fn examine(server: &Arc<Server>, member: &machine::Member) -> P
 
 /// Returns the facts of any member, also of this one.
 pub(crate) async fn facts(server: &Arc<Server>, member: &machine::Member) -> Result<Facts, String> {
-    if member.id == server.local.member_id {
+    if member.id == server.local.member_id.0 {
         return Ok(super::collect(server).await);
     }
-    let ids = (format!("{:x}", server.local.cluster_id), format!("{:x}", member.id));
+    let ids = (server.local.cluster_id.to_string(), MemberId(member.id).to_string());
     let mut failure = "it has no peer URL".to_owned();
     for url in &member.peer_urls {
         failure = match server.peers.client().get(url, super::PATH, FACTS_TIMEOUT).await {
@@ -75,7 +76,7 @@ async fn link(server: &Server, member: &machine::Member) -> Link {
         .await
         .into_iter()
         .min_by_key(|probe| probe.as_ref().map_or(Duration::MAX, |probe| probe.rtt));
-    let to = format!("{:x}", member.id);
+    let to = MemberId(member.id).to_string();
     match best.unwrap_or_else(|| Err("it has no peer URL".to_owned())) {
         Err(error) => Link { to, error: Some(error), ..Link::default() },
         Ok(Probe { rtt, clock_ahead_seconds }) => {

@@ -42,7 +42,8 @@ async fn start_as_leader(dir: &std::path::Path) -> crate::member::Member {
 
 /// Sets the role, with a commit index that is never applied.
 fn set_role(server: &Server, role: raft::Role) {
-    let leader = raft::NodeId(if role == raft::Role::Leader { server.local.member_id } else { 7 });
+    let leader =
+        raft::NodeId(if role == raft::Role::Leader { server.local.member_id.0 } else { 7 });
     let status =
         raft_driver::Status { role, leader, commit: raft::LogIndex(100), ..Default::default() };
     server.raft.status.update(&status);
@@ -69,7 +70,7 @@ async fn lease_is_renewed_although_apply_waits_for_the_disk() {
     server.raft.followers().await.unwrap();
     let status = raft_driver::Status {
         role: raft::Role::Leader,
-        leader: raft::NodeId(server.local.member_id),
+        leader: server.local.member_id,
         commit: raft::LogIndex(100),
         reads_locally: true,
         ..Default::default()

@@ -119,7 +119,7 @@ async fn member_promote_waits_until_the_leader_has_applied_the_new_learner() {
     let server = unconnected::server(&member);
     // After this the node loop has no new status to report.
     server.raft.followers().await.unwrap();
-    let (leader, commit) = (NodeId(server.local.member_id), server.raft.status.commit().next());
+    let (leader, commit) = (server.local.member_id, server.raft.status.commit().next());
     let status = raft_driver::Status { role: Role::Leader, leader, commit, ..Default::default() };
     server.raft.status.update(&status);
     let add = async {
@@ -166,7 +166,7 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
     let server = unconnected::server(&member);
     server.raft.status.wait_applied(LogIndex(2)).await;
     let ids: Vec<u64> = server.cluster.get().membership.members().map(|m| m.id).collect();
-    let to = NodeId(server.local.member_id);
+    let to = server.local.member_id;
     let from = NodeId(ids.into_iter().find(|id| *id != to.0).unwrap());
     let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
     let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
@@ -246,12 +246,12 @@ async fn membership_change_is_never_proposed_while_an_earlier_one_is_in_progress
 }
 
 fn other_member(server: &Server) -> NodeId {
-    NodeId(list(server).iter().find(|member| member.id != server.local.member_id).unwrap().id)
+    NodeId(list(server).iter().find(|member| member.id != server.local.member_id.0).unwrap().id)
 }
 
 /// Makes the member a follower of `leader`, which never responds.
 async fn follow(server: &Server, leader: NodeId) {
-    let to = NodeId(server.local.member_id);
+    let to = server.local.member_id;
     let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
     let heartbeat = raft::Message { to, from: leader, term: raft::Term(9), body };
     server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);

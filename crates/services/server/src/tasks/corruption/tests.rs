@@ -83,7 +83,7 @@ async fn corrupt_check_passes_on_a_single_member_and_corrupt_alarm_stops_writes(
 async fn corrupt_check_gets_no_hash_from_a_member_of_another_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
-    let own = unconnected::server(&member).local.cluster_id;
+    let own = unconnected::server(&member).local.cluster_id.0;
     for (cluster_id, expected) in
         [(own, StatusCode::OK), (own ^ 1, StatusCode::PRECONDITION_FAILED)]
     {
@@ -137,7 +137,7 @@ async fn corrupt_check_gets_hashes_from_peers_that_require_certificates() {
     let hash_client = HashClient {
         client: server.peers.client(),
         cluster_id: server.local.cluster_id,
-        member_id: 0,
+        member_id: MemberId(0),
         limit: server.config.request_timeout(),
     };
     let found = hash_client.hash_of(&url, 1).await.map(|found| found.hash);

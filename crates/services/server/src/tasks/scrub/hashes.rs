@@ -54,7 +54,7 @@ pub(super) async fn round(server: &Server, generation: u64) -> Result<Round, Str
     let (store, before) = (server.storage.store.clone(), members(server));
     // For the revision of a compaction, members return the hash that they cached then. Revision 0, the newest, makes them read.
     let asked = if at.current == at.compacted { 0 } else { at.current };
-    let own_id = server.local.member_id;
+    let own_id = server.local.member_id.0;
     let others = || before.iter().filter(|member| member.id != own_id);
     let asks_learners = server.storage.backend.is_unconfirmed();
     let requests = others().map(|member| {
@@ -171,7 +171,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
         let server = unconnected::server(&member);
-        for (cluster_id, expected) in [(server.local.cluster_id, Some(7)), (1, None)] {
+        for (cluster_id, expected) in [(server.local.cluster_id.0, Some(7)), (1, None)] {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             let url = format!("http://{}", listener.local_addr().unwrap());
             let body = r#"{"header":{"revision":2},"hash":7}"#;

@@ -277,7 +277,7 @@ fn retention_continues_if_all_members_are_replaced_between_two_backups() {
         let history_ids = HistoryIds::new(100 + at as u64);
         let settings = Settings {
             history_ids,
-            member_id: 11 + at as u64,
+            member_id: MemberId(11 + at as u64),
             ..world.members[at].settings.clone()
         };
         world.members[at] = Member::start(settings, world.now.0);
