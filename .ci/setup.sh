@@ -98,6 +98,11 @@ workspace_tests() {
     CI=true RETCD_OPTIONAL=$optional RETCD_BIN_DIR="$bin" RETCD_SHARED="$shared" cargo test --locked --workspace --no-fail-fast
 }
 
+# With CI=true, a fault that cannot be injected on this machine is a failure.
+cluster() {
+    CI=true RETCD_OPTIONAL='' "$bin/testkit" cluster --seed "$seed" "$@"
+}
+
 step_tools() {
     require cargo python3 micromamba
     cargo --version
@@ -125,6 +130,7 @@ step_tools() {
     installed ps || missing+=(procps)
     installed umoci || missing+=(umoci)
     installed crun || missing+=(crun)
+    installed chromium || missing+=(chromium)
     # For the tests of shell completion.
     installed zsh || missing+=(zsh)
     installed fish || missing+=(fish)

@@ -1,4 +1,4 @@
-# The simulations that .ci/run and .ci/long both run, with different counts.
+# The simulations of .ci/run and .ci/long.
 
 # require_count MINIMUM PATTERN LOG: fails unless the numbers before PATTERN in the log add up to MINIMUM.
 require_count() {

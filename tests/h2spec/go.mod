@@ -1,4 +1,4 @@
-// The versions of h2spec, the test suite of HTTP/2, and of its dependencies. The step `h2spec` of `.ci/run` builds it.
+// The versions of h2spec, the test suite of HTTP/2, and of its dependencies. The step `h2spec` of `.ci/long` builds it.
 module retcd/tests/h2spec
 
 go 1.26.0
