@@ -172,7 +172,7 @@ async fn fill(member: &Member, file_bytes: i64) -> Result<i64> {
 }
 
 /// Runs a command in a folder, and returns its output.
-fn tool(folder: &Path, binary: impl AsRef<OsStr>, arguments: &str) -> Result<String> {
+pub(crate) fn tool(folder: &Path, binary: impl AsRef<OsStr>, arguments: &str) -> Result<String> {
     let output = Command::new(&binary).args(arguments.split(' ')).current_dir(folder).output();
     let output = output.with_context(|| format!("run {}", binary.as_ref().display()))?;
     ensure!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));

@@ -9,6 +9,7 @@
 //! bench memory ours                                                a member under its memory limit
 //! bench defrag real ours                                           a defragmentation under load
 //! bench backup real ours                                           an encrypted backup under load, and its restore
+//! bench jobs etcd-3.7 ours                                         each maintenance job under load
 //! bench large real ours                                            much data, many connections and leases
 //! bench rate-limit ours                                            a client beside one that exceeds its rate limit
 //! ```
@@ -24,8 +25,9 @@
 //!   and run [`bad_clients`] in the [`background`];
 //! - [`defrag`]: the latency of puts and the size of the file when a database is defragmented;
 //! - [`backup`]: the size and cost of an encrypted backup of [`pods`], and the time of its restore;
+//! - [`jobs`]: the time of each maintenance job, and its pauses beside those of a [`control`];
 //! - [`large`]: each kind of background work in a large cluster;
-//! - [`rate_limit`]: what a refused client costs another. These four measure [`steady_puts`].
+//! - [`rate_limit`]: what a refused client costs another. These five measure [`steady_puts`].
 //!
 //! A workload runs on one thread, so that on a machine with two cores the server has a core to itself.
 
@@ -34,12 +36,14 @@ mod background;
 mod backup;
 mod bad_clients;
 mod compare;
+mod control;
 mod dataset;
 mod defrag;
 mod degraded;
 mod etcd_benchmark;
 mod gateway;
 mod grpc;
+mod jobs;
 mod kubernetes;
 mod large;
 mod load;
@@ -94,6 +98,8 @@ enum Command {
     Defrag(defrag::Arguments),
     /// A compressed and encrypted backup under a steady rate of puts, and its restore beside that of a plain file.
     Backup(backup::Arguments),
+    /// The time of each maintenance job, and the latency of puts beside it, on each server in turn.
+    Jobs(jobs::Arguments),
     /// Requests, background work and restarts in a large cluster, on each server in turn.
     Large(large::Arguments),
     /// The latency of a client beside one that far exceeds its rate limit.
@@ -206,6 +212,7 @@ fn run(command: Command) -> Result<()> {
         Command::Memory(arguments) => return memory::run(&arguments),
         Command::Defrag(arguments) => return defrag::run(&arguments),
         Command::Backup(arguments) => return backup::run(&arguments),
+        Command::Jobs(arguments) => return jobs::run(&arguments),
         Command::Large(arguments) => return large::run(&arguments),
     };
     let outcome = in_runtime(workload, &arguments, true)?;

@@ -27,6 +27,7 @@ const ROWS: &[(&str, &str)] = &[
     ("put-1-4096B", "put --clients 1 --conns 1 --key-space 100000 --val-size 4096"),
     ("put-64-4096B", "put --clients 64 --conns 8 --key-space 100000 --val-size 4096"),
     ("put-1000-4096B", "put --clients 1000 --conns 32 --key-space 100000 --val-size 4096"),
+    ("put-64-30kB", "put --clients 64 --conns 8 --key-space 100000 --val-size 30000"),
     ("put-rate-1000", "put --clients 32 --conns 32 --key-space 100000 --rate 1000"),
     (
         "put-rate-500-2048B",

@@ -90,9 +90,14 @@ pub(crate) fn p99(puts: &[Put], time: &Range<Instant>) -> Duration {
 
 /// Returns the longest time without a successful put that overlaps this time. `puts` are in the order of their ends.
 pub(crate) fn longest_pause(puts: &[Put], time: &Range<Instant>) -> Duration {
-    let ends: Vec<Instant> = puts.iter().filter(|put| put.is_ok).map(|put| put.ended).collect();
-    let overlapping = ends.windows(2).filter(|gap| gap[1] > time.start && gap[0] < time.end);
-    overlapping.map(|gap| gap[1] - gap[0]).max().unwrap_or_default()
+    pauses(puts, time).map(|pause| pause.end - pause.start).max().unwrap_or_default()
+}
+
+/// Returns the times between two successful puts that overlap this time.
+pub(crate) fn pauses(puts: &[Put], time: &Range<Instant>) -> impl Iterator<Item = Range<Instant>> {
+    let ends = puts.iter().filter(|put| put.is_ok).map(|put| put.ended);
+    let gaps = ends.clone().zip(ends.skip(1)).map(|(start, end)| start..end);
+    gaps.filter(|gap| gap.end > time.start && gap.start < time.end)
 }
 
 #[cfg(test)]

@@ -17,7 +17,6 @@ mod figures;
 mod generated;
 mod history;
 mod run;
-mod stalls;
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -249,7 +248,7 @@ fn run_all(
             let run =
                 || crate::block_on(run::run(job.kind, job.flags, job.condition, plan, folder));
             let (measured, stall) = if plan.must_serve {
-                stalls::measure(folder, run)?
+                crate::control::longest_stall(folder, run)?
             } else {
                 (run()?, Duration::ZERO)
             };
