@@ -125,17 +125,16 @@ pub(crate) struct NewFile {
 impl NewFile {
     pub(crate) async fn append(&mut self, mut piece: Bytes, pace: &crate::Pace) -> io::Result<()> {
         loop {
-            let begun = std::time::Instant::now();
             let (file, offset, step) = (
                 self.file.clone().expect("nothing is appended to a complete file"),
                 self.len_bytes,
                 piece.split_to(piece.len().min(STEP_BYTES)),
             );
             self.len_bytes += step.len() as u64;
-            self.worker
-                .run(move || file.write_all_at(&step, offset).and_then(|()| file.sync_data()))
-                .await?;
-            crate::pause(pace, begun).await;
+            let write = move || file.write_all_at(&step, offset).and_then(|()| file.sync_data());
+            let (written, took) = self.worker.run(move || Ok(vfs::Times::of(write))).await?;
+            written?;
+            crate::pause(pace, took).await;
             if piece.is_empty() {
                 return Ok(());
             }

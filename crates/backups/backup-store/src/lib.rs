@@ -26,7 +26,7 @@ mod worker;
 
 use std::io;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use backup_format::FormatError;
 
@@ -37,11 +37,11 @@ pub use location::{Location, is_url};
 pub use store::Store;
 
 /// Returns the pause after a step of local work that took this long.
-pub type Pace = dyn Fn(Duration) -> Duration + Send + Sync;
+pub type Pace = dyn Fn(vfs::Times) -> Duration + Send + Sync;
 
-/// Pauses after a step that began at this time.
-async fn pause(pace: &Pace, begun: Instant) {
-    let pause = pace(begun.elapsed());
+/// Pauses after a step.
+async fn pause(pace: &Pace, took: vfs::Times) {
+    let pause = pace(took);
     if !pause.is_zero() {
         tokio::time::sleep(pause).await;
     }

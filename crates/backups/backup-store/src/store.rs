@@ -76,7 +76,7 @@ impl Store {
         Self { codec, ..self }
     }
 
-    /// Paces the steps in which a snapshot is encoded, written to a folder, and verified.
+    /// Paces the steps in which a snapshot is written to a folder.
     #[must_use]
     pub fn with_pace(self, pace: Arc<Pace>) -> Self {
         Self { pace, ..self }
@@ -160,11 +160,9 @@ impl Store {
             let piece = self.retry(read).await?;
             let len = piece.bytes.len() as u64;
             offset += len;
-            let begun = Instant::now();
             if !take(piece.bytes, piece.size_bytes)? || offset >= piece.size_bytes {
                 return Ok(());
             }
-            crate::pause(&*self.pace, begun).await;
             if len == 0 {
                 return Err(failed(io::ErrorKind::UnexpectedEof.into()));
             }

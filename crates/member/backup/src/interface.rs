@@ -87,7 +87,7 @@ pub enum Action {
     Survey,
     /// Confirm a read index, commit the database, and call [`Capture::new`]. With log archiving, also call [`Capture::with_log`].
     Capture(Option<Base>),
-    /// Save [`Backups::state`], call [`Capture::spool`], upload the copy, read it back, and write its manifest. A folder must
+    /// Save [`Backups::state`], call [`Capture::open`], upload the content, read it back, and write its manifest. A folder must
     /// still have this marker. Without one, write the marker of the new chain.
     Publish(Box<Capture>, Option<StoreId>),
     /// Delete the chains that a newer one supersedes.

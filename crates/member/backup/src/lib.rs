@@ -4,7 +4,7 @@
 //! with an [`Event`]. At most one action of each of these lines runs at a time:
 //!
 //! ```text
-//!  full backup   Survey ──► Capture ──► Publish ──► Prune       `schedule` decides after a survey, `spool` makes the copy
+//!  full backup   Survey ──► Capture ──► Publish ──► Prune       `schedule` decides after a survey, `capture` reads the data
 //!  log           apply stage ──► Feed ──► segments ──► Upload   `feed`, `secrets`, `chains`
 //!  time marks    Confirm                                        `coverage`
 //!  takeover      AskPeers, then Survey ──► Capture ──► Publish  `continuation` copies entries from the WAL, in place of the database
@@ -26,6 +26,7 @@
 //! - a member that lacks a setting deletes no more, and writes no plain text into an encrypted store (`protection`);
 //! - two members that back up or archive at once only waste space.
 
+mod capture;
 mod chains;
 mod continuation;
 mod coverage;
@@ -48,6 +49,7 @@ use backup_format::{
     ChainId, HistoryIds, Manifest, MemberState, Retention, RetentionRules, StoreId, Time, Writer,
 };
 
+pub use capture::{Capture, Chunks};
 use chains::Chains;
 pub use continuation::ContinueError;
 pub use feed::{Feed, Tap};
@@ -56,7 +58,7 @@ pub use interface::{Action, Clock, Event, Peer, Standing, Survey};
 use retry::Retry;
 pub use schedule::turn;
 pub use settings::Settings;
-pub use spool::{Capture, Spool, SpoolError};
+pub use spool::Spool;
 use status::Monitor;
 pub use status::{Problem, Problems, Status};
 

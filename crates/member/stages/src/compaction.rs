@@ -47,14 +47,14 @@ pub struct Step {
 pub struct Stepped {
     compaction: Compaction,
     result: Result<CompactionStep, StorageError>,
-    pub(crate) took: Duration,
+    pub(crate) took: vfs::Times,
 }
 
 impl Step {
     pub(crate) fn run(mut self, env: &impl Environment) -> Stepped {
-        let begin = env.now();
+        let begin = env.times();
         let result = self.compaction.step_within(self.rows, self.kept_bytes_max);
-        Stepped { compaction: self.compaction, result, took: env.now().saturating_sub(begin) }
+        Stepped { compaction: self.compaction, result, took: env.times().since(begin) }
     }
 }
 

@@ -91,7 +91,7 @@ pub struct Stepped<W> {
     run: Option<Run<W>>,
     /// A file that still has space to release.
     retired: Option<RetiredFile>,
-    pub(crate) took: Duration,
+    pub(crate) took: vfs::Times,
 }
 
 impl<W> Step<W> {
@@ -102,7 +102,7 @@ impl<W> Step<W> {
         env: &mut impl Environment,
         effects: &mut Vec<Effect<W>>,
     ) -> Stepped<W> {
-        let begin = env.now();
+        let begin = env.times();
         let (run, retired) = match self.work {
             Work::Copy(run) => run.copy(self.job, self.bytes, volumes, env, effects),
             Work::Release(file) => {
@@ -117,7 +117,7 @@ impl<W> Step<W> {
                 (None, rest)
             }
         };
-        Stepped { run, retired, took: env.now().saturating_sub(begin) }
+        Stepped { run, retired, took: env.times().since(begin) }
     }
 }
 

@@ -18,6 +18,11 @@ pub trait Environment {
     /// Returns the time since a fixed moment, on the member's monotonic clock. All stages and the lessor use the same moment.
     fn now(&self) -> Duration;
 
+    /// Reads this thread's clocks, for [`crate::pace`].
+    fn times(&self) -> vfs::Times {
+        vfs::Times { wall: self.now(), cpu: Duration::ZERO }
+    }
+
     /// Returns the id for a request that the member itself proposes. No request has had it before.
     fn next_request_id(&mut self) -> u64;
 

@@ -1,8 +1,9 @@
 //! The pacing rule of all background work: compaction, defragmentation, scrubbing, snapshots, backups, and the freeing of files.
 //!
-//! A job works in short steps. While the member applies entries, each step is followed by a pause of its own length, so the job leaves
-//! no backlog in the disk's queue. Longer pauses gain little, and make a compaction slower than etcd's. Three things follow:
+//! A job works in short steps. While the member applies entries, the job leaves the disk alone for as long as it has waited for it, so
+//! there is no backlog in the disk's queue. The time in which it computes counts towards that, and a pause makes up the rest. So:
 //!
+//! - A job that hashes or compresses cached pages does not pause, unless it has to wait for a core.
 //! - An idle member works at full speed.
 //! - A job gets at least half of the time. It slows down with the disk, because its steps take longer.
 //! - A transfer that the quorum needs runs at full speed, because no entry is committed until it ends.
@@ -11,6 +12,8 @@
 //! them. A job whose caller has a timeout runs at full speed after [`paced_time`].
 
 use std::time::Duration;
+
+use vfs::Times;
 
 /// Longest pause. A step that met a stalled disk says nothing about the next one.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
@@ -33,12 +36,13 @@ impl Pace {
     }
 
     /// Returns the pause after a step that has just ended. `applied` is the applied index.
-    pub fn pause_after(&mut self, took: Duration, applied: u64, now: Duration) -> Duration {
+    pub fn pause_after(&mut self, took: Times, applied: u64, now: Duration) -> Duration {
         if std::mem::replace(&mut self.applied, applied) != applied {
             self.busy_until = now + IDLE_AFTER;
         }
+        let waited = took.wall.saturating_sub(took.cpu);
         match now < self.busy_until {
-            true => took.min(PAUSE_MAX),
+            true => waited.saturating_sub(took.cpu).min(PAUSE_MAX),
             false => Duration::ZERO,
         }
     }
@@ -57,10 +61,13 @@ mod tests {
     #[test]
     fn job_pauses_only_while_entries_are_applied_and_keeps_half_of_the_time() {
         let (mut pace, ms) = (Pace::new(7), Duration::from_millis);
-        assert_eq!(pace.pause_after(ms(2), 7, ms(1000)), Duration::ZERO);
-        assert_eq!(pace.pause_after(ms(2), 8, ms(1002)), ms(2));
-        assert_eq!(pace.pause_after(ms(2), 8, ms(1010)), ms(2));
-        assert_eq!(pace.pause_after(ms(2), 8, ms(2002)), Duration::ZERO);
-        assert_eq!(pace.pause_after(ms(60_000), 9, ms(70_000)), PAUSE_MAX);
+        let took = |wall, cpu| Times { wall: ms(wall), cpu: ms(cpu) };
+        assert_eq!(pace.pause_after(took(2, 0), 7, ms(1000)), Duration::ZERO);
+        assert_eq!(pace.pause_after(took(2, 0), 8, ms(1002)), ms(2));
+        assert_eq!(pace.pause_after(took(2, 0), 8, ms(1010)), ms(2));
+        assert_eq!(pace.pause_after(took(2, 0), 8, ms(2002)), Duration::ZERO);
+        assert_eq!(pace.pause_after(took(60_000, 0), 9, ms(70_000)), PAUSE_MAX);
+        let after_computing = [2, 5, 10].map(|cpu| pace.pause_after(took(10, cpu), 9, ms(70_010)));
+        assert_eq!(after_computing, [6, 0, 0].map(ms));
     }
 }

@@ -127,7 +127,7 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     /// Passes on the rows of the received database with this index, before its snapshot is delivered.
     fn downloaded(&self, _index: raft::LogIndex, _rows: machine::Loader) {}
     /// Returns the pause after a step of an outgoing snapshot that took this long.
-    fn pause_after(&self, _took: std::time::Duration) -> std::time::Duration {
+    fn pause_after(&self, _took: vfs::Times) -> std::time::Duration {
         std::time::Duration::ZERO
     }
     /// Returns true if that member was removed from the cluster.

@@ -212,13 +212,14 @@ fn read_ahead(
     tokio::task::spawn_blocking(move || {
         let _under_way = transfer;
         let error = loop {
-            let (begun, mut block) = (Instant::now(), vec![0; BLOCK_BYTES]);
-            match db.read(&mut block) {
+            let mut block = vec![0; BLOCK_BYTES];
+            let (read, took) = vfs::Times::of(|| db.read(&mut block));
+            match read {
                 Ok(0) => return,
                 Ok(count) => block.truncate(count),
                 Err(error) => break error,
             }
-            let next_step = Instant::now() + host.pause_after(begun.elapsed());
+            let next_step = Instant::now() + host.pause_after(took);
             // The receiver is gone if the connection broke.
             if sender.blocking_send(Ok(Bytes::from(block))).is_err() {
                 return;

@@ -19,9 +19,11 @@ pub mod real;
 pub mod sim;
 #[cfg(any(test, feature = "simulation"))]
 pub mod suite;
+mod times;
 
 pub use dir::{Dir, Entry, OpenMode};
 pub use file::{File, Lock, Map};
+pub use times::Times;
 
 use std::io;
 

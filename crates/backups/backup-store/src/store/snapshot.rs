@@ -1,11 +1,12 @@
 //! Uploads a full backup, and verifies it by reading it back.
 
+use std::hash::Hasher as _;
 use std::io::{self, Read};
-use std::time::Instant;
 
 use backup_format::{Encoding, FormatError, MANIFEST_BYTES_MAX, Manifest, Name, Stored};
 use bytes::{Bytes, BytesMut};
 use sha256::Sha256;
+use twox_hash::XxHash3_64;
 
 use super::Store;
 use crate::backend::Upload;
@@ -20,9 +21,10 @@ const STEP_BYTES: usize = 1 << 20;
 
 impl Store {
     /// Encodes and uploads a snapshot with its trailer, reads it back and verifies it, and then writes its manifest, which it returns.
+    /// That gets its size and its SHA-256 from the snapshot; the given size is an estimate.
     ///
     /// # Errors
-    /// The store fails, or the snapshot does not match the manifest. The objects are then deleted, if that is possible.
+    /// The store fails, or returns other bytes. The objects are then deleted, if that is possible.
     pub async fn publish(
         &self,
         manifest: &Manifest,
@@ -32,12 +34,20 @@ impl Store {
         let manifest_name = Name::Manifest(manifest.chain).to_string();
         let failed = |cause| self.failed("write", &snapshot_name, cause);
         let mut upload = self.backend.upload(&snapshot_name).await.map_err(failed)?;
-        let mut manifest = manifest.clone();
-        let written = self.copy(&manifest, snapshot, &mut upload).await;
-        upload.end(written.map(|stored| manifest.stored = stored)).await.map_err(failed)?;
+        let (mut manifest, mut sent) = (manifest.clone(), XxHash3_64::new());
+        let written = self.copy(&mut manifest, snapshot, &mut upload, &mut sent).await;
+        upload.end(written).await.map_err(failed)?;
 
         let committing = async {
-            self.verify(&manifest).await?;
+            let mut received = XxHash3_64::new();
+            let hash = |piece: Bytes| {
+                received.write(&piece);
+                true
+            };
+            self.read_snapshot(&manifest, hash).await?;
+            if received.finish() != sent.finish() {
+                return Err(self.damaged(&snapshot_name, FormatError::Checksum));
+            }
             let json = Bytes::from(manifest.encode());
             self.put(&manifest_name, json.clone()).await?;
             if self.get(&manifest_name, MANIFEST_BYTES_MAX).await? != json {
@@ -89,51 +99,56 @@ impl Store {
         self.read(&name, take).await
     }
 
+    /// Completes the manifest. `sent` gets the stored bytes, for a comparison that is much cheaper than SHA-256.
     async fn copy(
         &self,
-        manifest: &Manifest,
+        manifest: &mut Manifest,
         source: impl Read + Send + 'static,
         upload: &mut Upload,
-    ) -> io::Result<Option<Stored>> {
+        sent: &mut XxHash3_64,
+    ) -> io::Result<()> {
         let (worker, part_bytes) = (Worker::new(self.timeout), part_bytes(manifest.size_bytes));
         let is_encoded = self.codec.encoding() != Encoding::Plain;
         let (encoder, output) = self.codec.encoder()?;
-        // The read-back of an encoded snapshot does not see its content, so that is checked here.
-        let mut input = Some((source, encoder, is_encoded.then(|| manifest.check())));
+        let (mut input, mut trailer) = (Some((source, encoder)), Vec::new());
+        manifest.size_bytes = 0;
         let (mut pending, mut hash, mut size_bytes) =
             (BytesMut::new(), is_encoded.then(Sha256::new), 0);
-        while let Some((mut source, mut encoder, mut check)) = input {
+        while let Some((mut source, mut encoder)) = input {
             let step = move || {
                 let mut piece = Vec::with_capacity(STEP_BYTES);
                 if source.by_ref().take(STEP_BYTES as u64).read_to_end(&mut piece)? == 0 {
-                    check.map_or(Ok(()), |check| check.finish()).map_err(io::Error::other)?;
-                    return encoder.finish().map(|()| None);
+                    return encoder.finish().map(|()| (piece, None));
                 }
-                check.iter_mut().for_each(|check| check.update(&piece));
                 encoder.write_all(&piece)?;
-                Ok(Some((source, encoder, check)))
+                Ok((piece, Some((source, encoder))))
             };
-            let begun = Instant::now();
-            input = worker.run(step).await.map_err(|error| {
+            let piece;
+            (piece, input) = worker.run(step).await.map_err(|error| {
                 io::Error::other(format!("read the snapshot: {}", gotext::system_error(&error)))
             })?;
+            manifest.size_bytes += piece.len() as u64;
+            trailer.extend(&piece[piece.len().saturating_sub(manifest.sha256.len())..]);
+            trailer.drain(..trailer.len().saturating_sub(manifest.sha256.len()));
             for piece in output.try_iter() {
+                sent.write(&piece);
                 hash.iter_mut().for_each(|hash| hash.update(&piece));
                 size_bytes += piece.len() as u64;
                 pending.extend_from_slice(&piece);
             }
-            crate::pause(&*self.pace, begun).await;
             // Some servers need all parts but the last to have the same size.
             while pending.len() >= part_bytes || (input.is_none() && !pending.is_empty()) {
                 let part = pending.split_to(part_bytes.min(pending.len()));
                 upload.append(part.freeze(), &*self.pace).await?;
             }
         }
-        Ok(hash.map(|hash| Stored {
+        manifest.sha256 = trailer.try_into().map_err(|_| io::ErrorKind::UnexpectedEof)?;
+        manifest.stored = hash.map(|hash| Stored {
             size_bytes,
             sha256: hexadecimal(hash),
             recipients: self.codec.recipients(),
-        }))
+        });
+        Ok(())
     }
 }
 

@@ -58,10 +58,5 @@ fn encoded_chain_needs_a_fitting_key_and_shows_any_damage() {
             }
             fs::write(&path, good).unwrap();
         }
-        let (bad, mut snapshot) = backup(2, 100);
-        snapshot.get_mut()[5] ^= 1;
-        assert!(
-            failure(store.run(|store| store.publish(&bad, snapshot))).contains("checksum mismatch")
-        );
     }
 }

@@ -141,3 +141,21 @@ fn full_folder_keeps_its_backups_and_read_only_folder_restores() {
     succeeds(Command::new("mount").args(["-o", "remount,ro"]).arg(&folder));
     assert!(check_read_only(store).ends_with("read-only file system"));
 }
+
+#[tokio::test]
+async fn snapshot_that_reads_back_wrong_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().to_owned();
+    // It runs after each write.
+    let damage = move |_| {
+        let file = fs::read_dir(&path).unwrap().next().unwrap().unwrap().path();
+        let mut bytes = fs::read(&file).unwrap();
+        bytes[5] ^= 1;
+        fs::write(file, bytes).unwrap();
+        std::time::Duration::ZERO
+    };
+    let store = open_folder(dir.path()).with_pace(std::sync::Arc::new(damage));
+    let (manifest, snapshot) = backup(1, 100);
+    assert!(failure(store.publish(&manifest, snapshot).await).ends_with("checksum mismatch"));
+    assert_eq!(store.list().await.unwrap().len(), 0);
+}

@@ -98,10 +98,9 @@ pub(crate) async fn check_life_cycle(store: &Store) {
     );
     assert_eq!(blocking(store, read_segment.clone()).await.unwrap().entries[0].data, "put");
 
-    // A snapshot that reads back wrong gets no manifest, and is removed.
-    let (bad, mut snapshot) = backup(3, 100);
-    snapshot.get_mut()[5] ^= 1;
-    assert!(failure(store.publish(&bad, snapshot).await).ends_with("checksum mismatch"));
+    // A snapshot without a trailer leaves nothing.
+    let (bad, _) = backup(3, 100);
+    assert!(failure(store.publish(&bad, &b"short"[..]).await).contains("end of file"));
     assert_eq!(store.list().await.unwrap().len(), 3 + 1);
 
     store.put(&Name::Manifest(bad.chain).to_string(), Bytes::new()).await.unwrap();

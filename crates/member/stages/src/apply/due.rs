@@ -89,7 +89,7 @@ impl<W> ApplyStage<W> {
             // The caller of the defragmentation waits, often with a short timeout.
             true if self.defrag.is_hurried => Duration::ZERO,
             true => paced,
-            false => paced.max(self.compaction_step_size().1.saturating_sub(stepped.took)),
+            false => paced.max(self.compaction_step_size().1.saturating_sub(stepped.took.wall)),
         };
         let done = self.compactions.step_ended(stepped, self.machine.database(), pause, env);
         if let Some(done) =

@@ -184,6 +184,10 @@ impl Environment for MemberEnvironment {
         self.epoch.elapsed()
     }
 
+    fn times(&self) -> vfs::Times {
+        vfs::Times::now()
+    }
+
     fn next_request_id(&mut self) -> u64 {
         self.ids.next()
     }

@@ -31,9 +31,8 @@ pub(crate) fn run(preallocator: &Preallocator, inbox: &Receiver<Job>, pacer: &Pa
                 Job::Free(segments) => purged = segments,
             }
         }
-        let begin = Instant::now();
-        purged.pop_if(|segment| shrink(segment));
-        next_step = (!purged.is_empty()).then(|| pacer.next_step(begin));
+        let (_, took) = vfs::Times::of(|| purged.pop_if(|segment| shrink(segment)));
+        next_step = (!purged.is_empty()).then(|| Instant::now() + pacer.pause_after(took));
     }
 }
 

@@ -27,8 +27,8 @@ use crate::pipeline::health::QUARANTINED;
 use crate::pipeline::pacer::Pacer;
 use crate::state::Server;
 
-/// Snapshot chunks that are read ahead of the client.
-const CHUNKS_AHEAD: usize = 4;
+/// Snapshot chunks that are read ahead of the client. The next step is hashed while the last one is sent.
+const CHUNKS_AHEAD: usize = 2 * CHUNKS_PER_STEP;
 
 /// Chunks that are read between two pauses. On a busy machine, each pause lasts some milliseconds longer than it should.
 const CHUNKS_PER_STEP: usize = 8;
@@ -136,12 +136,12 @@ fn stream_snapshot(
     tokio::task::spawn_blocking(move || {
         let _in_progress = transfer;
         loop {
-            let step_begun = Instant::now();
-            let chunks: Vec<_> = snapshot.by_ref().take(CHUNKS_PER_STEP).collect();
+            let (chunks, took) =
+                vfs::Times::of(|| Vec::from_iter(snapshot.by_ref().take(CHUNKS_PER_STEP)));
             if chunks.is_empty() {
                 break;
             }
-            let next_step = pacer.next_step(step_begun);
+            let next_step = Instant::now() + pacer.pause_after(took);
             for chunk in chunks {
                 let response =
                     chunk.map(|chunk| snapshot_response(chunk, total_bytes, version.as_deref()));

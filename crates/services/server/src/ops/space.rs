@@ -103,18 +103,15 @@ async fn scan(server: &Weak<Server>, grouping: &Grouping) -> Option<Result<Space
         },
     );
     loop {
-        let (store, begun) = (store()?, Instant::now());
+        let (store, pacer) = (store()?, Arc::clone(&server.upgrade()?.pipeline.pacer));
         let step = move || {
             let (scan, table) = &mut state;
-            (scan.step(&store, STEP_ROWS, |row| table.add(row)), state)
+            (pacer.step(move || scan.step(&store, STEP_ROWS, |row| table.add(row))), state)
         };
         let stepped;
         (stepped, state) = spawn_blocking(step).await.ok()?;
         match stepped {
-            Ok(false) => {
-                let next_step = server.upgrade()?.pipeline.pacer.next_step(begun);
-                tokio::time::sleep_until(next_step.into()).await;
-            }
+            Ok(false) => {}
             Ok(true) => return Some(Ok(state.1.finish(state.0.revision()))),
             Err(error) => return Some(Err(error)),
         }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use locks::Mutex;
 use stages::pace::Pace;
+use vfs::Times;
 
 use super::raft_status::RaftStatus;
 
@@ -22,23 +23,16 @@ impl Pacer {
     }
 
     /// Returns the pause after a step that has just ended.
-    pub(crate) fn pause_after(&self, took: Duration) -> Duration {
+    pub(crate) fn pause_after(&self, took: Times) -> Duration {
         let mut pace = self.pace.lock();
         pace.pause_after(took, self.status.applied().0, self.epoch.elapsed())
     }
 
-    /// Returns a function for a thread to call between its steps. It blocks for the pause.
-    pub(crate) fn between_steps(self: Arc<Self>) -> impl FnMut() {
-        let mut begun = Instant::now();
-        move || {
-            std::thread::sleep(self.pause_after(begun.elapsed()));
-            begun = Instant::now();
-        }
-    }
-
-    /// Returns the start of the next step, after a step that began at this time and has just ended.
-    pub(crate) fn next_step(&self, begun: Instant) -> Instant {
-        Instant::now() + self.pause_after(begun.elapsed())
+    /// Runs a step, and blocks for the pause after it.
+    pub(crate) fn step<T>(&self, work: impl FnOnce() -> T) -> T {
+        let (result, took) = Times::of(work);
+        std::thread::sleep(self.pause_after(took));
+        result
     }
 }
 

@@ -184,7 +184,7 @@ impl Host for TransportHost {
         self.node.send_all([stages::apply::Request::Downloaded(index, Box::new(rows)).into()]);
     }
 
-    fn pause_after(&self, took: Duration) -> Duration {
+    fn pause_after(&self, took: vfs::Times) -> Duration {
         self.pacer.pause_after(took)
     }
 

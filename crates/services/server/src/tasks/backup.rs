@@ -5,6 +5,7 @@
 
 mod actions;
 pub(crate) mod history_file;
+mod stream;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -16,7 +16,6 @@ mod store;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -578,9 +577,20 @@ impl World {
     ) -> Result<Progress, String> {
         let member = &self.members[at];
         self.disk_steps.push(self.steps);
-        let spooled = capture.spool(&member.settings, &member.disk.dir(), &mut |_, _| Ok(()));
+        let (mut manifest, chunks) = capture.open(&member.settings);
+        // As for a slow store.
+        let copy = || -> Result<_, Box<dyn std::error::Error>> {
+            let (mut spool, mut bytes) = (backup::Spool::create(&*member.disk.dir())?, Vec::new());
+            for chunk in chunks {
+                spool.push(&chunk?)?;
+                bytes.extend(spool.pop()?.unwrap());
+            }
+            Ok(bytes)
+        };
+        let copied = copy();
         assert_eq!(member.disk.dir().list().unwrap(), [], "the copy has kept its name");
-        let (mut manifest, mut spool) = spooled.map_err(|error| error.to_string())?;
+        let bytes = copied.map_err(|error| error.to_string())?;
+        (manifest.size_bytes, manifest.sha256) = (bytes.len() as u64, *bytes.last_chunk().unwrap());
         self.copies.extend(manifest.base.is_none().then_some(member.settings.member_id.0));
         // Only the names and the manifest show the encryption.
         let recipients = member.settings.recipients.clone();
@@ -590,8 +600,6 @@ impl World {
             recipients,
         });
         self.taken.insert(manifest.chain, self.now.time());
-        let mut bytes = Vec::new();
-        spool.read_to_end(&mut bytes).map_err(|error| error.to_string())?;
         Ok(Progress::Next(Task::PutSnapshot(Box::new(manifest), bytes.into(), marker)))
     }
 }

@@ -1,10 +1,12 @@
 //! `--backup-url` and `--backup-log` with real processes and real stores. The simulator covers the timing and the faults in between.
 
 use std::fs;
-use std::net::TcpListener;
+use std::io::{self, Read as _};
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -215,8 +217,8 @@ fn shutdown_uploads_the_last_entries_without_their_secrets() {
     let login = r#"{"name":"root","password":"plain-password"}"#;
     let mut socket = testenv::connect(member.endpoint()).unwrap();
     let head = format!("POST /v3/auth/authenticate HTTP/1.0\r\nContent-Length: {}", login.len());
-    std::io::Write::write_all(&mut socket, format!("{head}\r\n\r\n{login}").as_bytes()).unwrap();
-    let response = std::io::read_to_string(socket).unwrap();
+    io::Write::write_all(&mut socket, format!("{head}\r\n\r\n{login}").as_bytes()).unwrap();
+    let response = io::read_to_string(socket).unwrap();
     let (token, _) = response.split_once("\"token\":\"").unwrap().1.split_once('.').unwrap();
     site.etcdctl(&member, "--user root:plain-password put k last-value");
     stop(member);
@@ -392,6 +394,57 @@ fn s3_store_gets_the_log_and_wrong_credentials_only_fail_the_backups() {
     site.etcdctl(&member, "put k v");
     assert!(metric(&member, LAG) > 0.0);
     assert_eq!(stop(member).matches("cannot take backups").count(), 1);
+}
+
+#[test]
+fn backup_to_a_store_that_stalls_goes_through_a_local_copy() {
+    let Some(s3) = S3Server::start() else { return };
+    let mut site = Site::new();
+    site.url = s3.url("stalled");
+    site.set(&s3.env());
+    // A proxy that holds back all but the first megabyte of a connection.
+    let (proxy, resumed) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::new(OnceLock::new()));
+    let endpoint = format!("--backup-s3-endpoint=http://{}", proxy.local_addr().unwrap());
+    let (address, resume) = (s3.endpoint().replace("http://", ""), Arc::clone(&resumed));
+    std::thread::spawn(move || {
+        for client in proxy.incoming() {
+            let (client, server) =
+                (Arc::new(client.unwrap()), Arc::new(TcpStream::connect(&address).unwrap()));
+            let (from, to, resumed) =
+                (Arc::clone(&client), Arc::clone(&server), Arc::clone(&resumed));
+            std::thread::spawn(move || io::copy(&mut &*server, &mut &*client));
+            std::thread::spawn(move || {
+                io::copy(&mut (&*from).take(1 << 20), &mut &*to)?;
+                resumed.wait();
+                io::copy(&mut &*from, &mut &*to)
+            });
+        }
+    });
+    let member = site.start("data", &[&endpoint]);
+    reach(&member, SUCCESSES, 1.0);
+    let value = site.folder.path().join("value");
+    fs::write(&value, "v".repeat(1_000_000)).unwrap();
+    for key in 0..24 {
+        let mut put = Command::new("sh");
+        put.args(["-c", r#""$0" --command-timeout=60s --endpoints "$2" put "$3" <"$1""#])
+            .args([&site.ours.etcdctl, &value]);
+        assert!(put.args([member.url(), key.to_string()]).timed_output().unwrap().status.success());
+    }
+    let has_copy = || {
+        let files = fs::read_dir(format!("/proc/{}/fd", member.pid())).unwrap().flatten();
+        files
+            .flat_map(|file| fs::read_link(file.path()))
+            .any(|path| path.ends_with("db.tmp.backup (deleted)"))
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| site.etcdctl(&member, "snapshot create"));
+        until(&member, has_copy);
+        resume.set(()).unwrap();
+    });
+    until(&member, || !has_copy());
+    stop(member);
+    let restored = site.restore(&site.url, &site.ours.etcd);
+    assert_eq!(site.etcdctl(&restored, "get 23 --print-value-only").trim().len(), 1_000_000);
 }
 
 #[test]

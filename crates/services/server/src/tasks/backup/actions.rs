@@ -2,14 +2,13 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use automation::PeerStatus;
-use backup::{Action, Capture, Event, Peer, Settings, Spool, SpoolError, Survey};
+use backup::{Action, Capture, Event, Peer, Settings, Survey};
 use backup_format::{Base, MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
 use backup_store::{Codec, Location, Options, Store};
-use stages::defrag::DefragPolicy;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
@@ -21,11 +20,11 @@ use crate::pipeline::reads::ReadError;
 use crate::state::Refusal;
 
 /// Errors end up as text for the operator.
-type Error = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 pub(super) struct Actions {
     pub(super) handles: Arc<Handles>,
-    /// Cancels a running copy. It guards no other data, so its ordering is relaxed.
+    /// Ends the paced release of a copy. It guards no other data, so its ordering is relaxed.
     pub(super) is_stopped: AtomicBool,
     settings: Settings,
     location: Location,
@@ -188,40 +187,15 @@ impl Actions {
         marker: Option<StoreId>,
     ) -> Result<Manifest, Error> {
         let this = Arc::clone(self);
-        let spooling = spawn_blocking(move || -> Result<_, Error> {
-            let mut pause = Arc::clone(&this.handles.server.pipeline.pacer).between_steps();
-            let volumes = &this.handles.server.storage.volumes;
-            wait_for_room(volumes, stages::space::SMALL_FILES_BYTES)?;
-            this.files.save()?;
-            let mut between_steps = |chunk_bytes, rest_bytes| {
-                pause();
-                if this.is_stopped.load(Ordering::Relaxed) {
-                    return Err(SpoolError::Cancelled);
-                }
-                // The copy stays for the whole upload, so it leaves room for the writes meanwhile. A small one is quick.
-                let space = volumes.space();
-                space.check_copy(rest_bytes + space.reserve_beside(rest_bytes).min(rest_bytes))?;
-                Ok(wait_for_room(volumes, chunk_bytes)?)
-            };
-            Ok(capture.spool(&this.settings, &this.handles.snap_dir, &mut between_steps)?)
+        let saving = spawn_blocking(move || -> Result<_, Error> {
+            wait_for_room(&this.handles.server.storage.volumes, stages::space::SMALL_FILES_BYTES)?;
+            Ok(this.files.save()?)
         });
-        let volumes = &self.handles.server.storage.volumes;
-        let (manifest, spool) = spooling.await?.inspect_err(|_| volumes.regrow_next_segment())?;
-        let uploaded = self.upload(manifest, spool.clone(), marker).await;
-        let this = Arc::clone(self);
-        // The log need not wait for this.
-        spawn_blocking(move || this.release(spool));
-        uploaded
-    }
-
-    async fn upload(
-        &self,
-        mut manifest: Manifest,
-        spool: Spool,
-        marker: Option<StoreId>,
-    ) -> Result<Manifest, Error> {
+        saving.await??;
+        let (mut manifest, chunks) = capture.open(&self.settings);
+        let mut stream = super::stream::start(chunks, Arc::clone(self)).await?;
         self.check_mounted(marker).await?;
-        self.check_folder_space(manifest.size_bytes).await?;
+        stream.store_disk = self.check_folder_space(manifest.size_bytes).await?;
         let store = self.store()?;
         if marker.is_none() {
             store.put(&StoreId::from(manifest.chain).to_string(), StoreId::NOTICE.into()).await?;
@@ -229,7 +203,7 @@ impl Actions {
         let quarantined = self.handles.server.health.quarantined.wait_for(true);
         if !is_damaged(&self.handles) {
             tokio::select! {
-                published = store.publish(&manifest, spool) => manifest = published?,
+                published = store.publish(&manifest, stream) => manifest = published?,
                 _ = quarantined => return Err("this member is quarantined".into()),
             }
         }
@@ -237,24 +211,6 @@ impl Actions {
             return Err("this member's data is damaged".into());
         }
         Ok(manifest)
-    }
-
-    /// Frees the copy in steps, so that the WAL's syncs get their turns. Blocks.
-    fn release(&self, spool: Spool) {
-        let mut pause = Arc::clone(&self.handles.server.pipeline.pacer).between_steps();
-        let volumes = &self.handles.server.storage.volumes;
-        while !self.is_stopped.load(Ordering::Relaxed) {
-            match spool.shrink(DefragPolicy::default().release_bytes) {
-                Ok(false) => volumes.regrow_next_segment(),
-                Ok(true) => break,
-                Err(error) => {
-                    return tracing::warn!(%error, "failed to truncate the copy of the database; closing it");
-                }
-            }
-            pause();
-        }
-        drop(spool);
-        volumes.regrow_next_segment();
     }
 
     /// Checks that a share was not unmounted since the last survey.
@@ -273,18 +229,21 @@ impl Actions {
         }
     }
 
-    /// Keeps a backup folder on the member's own disk from filling it, which would stop the member.
-    async fn check_folder_space(&self, len_bytes: u64) -> Result<(), Error> {
-        let Some(folder) = self.location.folder().map(Path::to_owned) else { return Ok(()) };
+    /// Keeps a backup folder on the member's own disk from filling it, which would stop the member. Returns a directory on that disk.
+    async fn check_folder_space(&self, len_bytes: u64) -> Result<Option<Arc<dyn vfs::Dir>>, Error> {
+        let Some(folder) = self.location.folder().map(Path::to_owned) else { return Ok(None) };
         let own = [self.handles.snap_dir.path().to_owned(), self.handles.server.config.wal_path()];
-        let checking = spawn_blocking(move || -> Result<(), Error> {
+        let checking = spawn_blocking(move || -> Result<_, Error> {
             let device = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
             // The folder does not exist before the first backup.
             let folder_device = std::path::absolute(folder)?.ancestors().find_map(device);
-            if let Some(path) = own.iter().find(|path| device(path) == folder_device) {
-                check_lasting_space(&*RealDir::open(path)?, len_bytes)?;
-            }
-            Ok(())
+            let dir = own
+                .iter()
+                .find(|path| device(path) == folder_device)
+                .map(RealDir::open)
+                .transpose()?;
+            dir.iter().try_for_each(|dir| check_lasting_space(&**dir, len_bytes))?;
+            Ok(dir)
         });
         let checked = tokio::time::timeout(self.options.timeout, checking).await;
         checked.map_err(|_| format!("{} does not respond", self.location))??
@@ -293,7 +252,7 @@ impl Actions {
 
 /// Checks the space for an object that stays on the disk. It leaves two WAL segments even if the database is small: the archived log can be
 /// far larger than the database.
-fn check_lasting_space(dir: &dyn vfs::Dir, len_bytes: u64) -> Result<(), Error> {
+pub(super) fn check_lasting_space(dir: &dyn vfs::Dir, len_bytes: u64) -> Result<(), Error> {
     let (path, needed) = (dir.path().display(), len_bytes + 2 * wal::SEGMENT_BYTES);
     match dir.free_bytes()?.filter(|free| *free < needed) {
         Some(free) => Err(format!(

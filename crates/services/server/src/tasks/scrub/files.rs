@@ -125,13 +125,13 @@ where
 {
     let mut total = 0;
     loop {
-        let started = Instant::now();
-        let stepped = spawn_blocking(move || (step(), step)).await;
-        let (read, returned) = stepped.map_err(|error| Failure::Other(error.to_string()))?;
+        let stepped = spawn_blocking(move || (vfs::Times::of(&mut step), step)).await;
+        let ((read, took), returned) =
+            stepped.map_err(|error| Failure::Other(error.to_string()))?;
         step = returned;
         let Some(bytes) = read? else { return Ok(total) };
         total += bytes;
         server.metrics.scrubbing.read_bytes.add(bytes);
-        sleep(server.pipeline.pacer.pause_after(started.elapsed())).await;
+        sleep(server.pipeline.pacer.pause_after(took)).await;
     }
 }

@@ -338,25 +338,6 @@ fn shutdown_at_any_moment_of_a_backup_leaves_no_gap() {
 }
 
 #[test]
-fn copy_that_does_not_fit_is_removed() {
-    let mut world = World::new(1, |_| ());
-    let settings = world.members[0].settings.clone();
-    let disk = SimDisk::new();
-    let (manifest, _) = Capture::new(&world.commit(), Time(0), 1)
-        .unwrap()
-        .spool(&settings, &disk.dir(), &mut |_, _| Ok(()))
-        .unwrap();
-    let disk = SimDisk::new();
-    disk.set_capacity(Some(manifest.size_bytes / 2));
-    let error = Capture::new(&world.commit(), Time(0), 1)
-        .unwrap()
-        .spool(&settings, &disk.dir(), &mut |_, _| Ok(()))
-        .unwrap_err();
-    assert!(matches!(error, backup::SpoolError::Io(_)), "{error}");
-    assert!(disk.dir().list().unwrap().is_empty());
-}
-
-#[test]
 fn requested_backup_has_all_earlier_writes_or_names_the_failure() {
     let (mut world, _) = World::archiving(|settings| settings.retention = 9);
     for at in 0..3 {
