@@ -31,7 +31,9 @@ pub fn status(invocation: &Invocation<'_>) -> Outcome {
     let file = locate(path, "stat")?;
     let view = open_view(&file)?;
     let mut keys = version::emulated().snapshot_status_counts_keys().then(LiveKeys::default);
+    let mut rows = Vec::new();
     let passed = check(&file, &view, &mut |row, value| {
+        rows.push(backend::RowHash::new(row, value));
         keys.iter_mut().for_each(|keys| keys.add(row, value));
     })?;
     let problems: Vec<String> = passed.page_problems().iter().map(ToString::to_string).collect();
@@ -42,7 +44,9 @@ pub fn status(invocation: &Invocation<'_>) -> Outcome {
             problems.join("\n")
         )));
     }
-    let mut summary = view.summary().map_err(Failure::error)?;
+    rows.sort_unstable();
+    let mut summary =
+        view.summary(passed.problem.is_none().then_some(&rows)).map_err(Failure::error)?;
     if let Some(keys) = keys {
         summary.rows = keys.count()?;
     }

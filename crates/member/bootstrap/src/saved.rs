@@ -142,7 +142,7 @@ pub(crate) fn copy_database(
 }
 
 /// Reads the database in pieces, which `take` gets with their offsets, and compares it with the hash that follows it.
-fn read_database(
+pub(crate) fn read_database(
     source: &mut dyn Read,
     checks_hash: bool,
     mut take: impl FnMut(&[u8], u64) -> Result<(), RestoreError>,
@@ -161,7 +161,9 @@ fn read_database(
             Some(_) | None => (piece.as_slice(), None),
         };
         if !pages.is_empty() {
-            sha.update(pages);
+            if checks_hash {
+                sha.update(pages);
+            }
             take(pages, offset)?;
         }
         if count < COPY_BYTES {

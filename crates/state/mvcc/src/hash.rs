@@ -12,7 +12,7 @@
 //! Upstream: server/storage/mvcc/hash.go (3.5.30: server/mvcc/hash.go).
 
 use backend::schema::{Bucket, Revision, RowKey};
-use backend::{RowPass, RowSink as _, View};
+use backend::{RowHash, RowPass, RowSink as _, View};
 
 use crate::{
     Error, Loaded, StorageError,
@@ -93,23 +93,27 @@ impl KvHasher {
         value: &[u8],
         kept: impl FnOnce(&[u8]) -> Option<KeptRow>,
     ) -> Result<(), StorageError> {
-        let main = key.revision.main;
-        if main > self.revision {
-            return Ok(());
-        }
-        if main <= self.compact_revision && self.keeps_any {
+        let is_kept = || {
             let user_key =
                 key_of(value).map_err(|malformed| StorageError::row(key.revision, malformed.0))?;
-            if kept(user_key).is_none_or(|kept| kept.revision != key.revision) {
-                return Ok(());
-            }
+            Ok(kept(user_key).is_some_and(|kept| kept.revision == key.revision))
+        };
+        if self.counts(key, is_kept)? {
+            self.hash = crc32c::crc32c_append(self.hash, key.encode().as_ref());
+            self.hash = crc32c::crc32c_append(self.hash, value);
         }
-        if key.is_tombstone && main == self.compact_revision {
-            return Ok(());
-        }
-        self.hash = crc32c::crc32c_append(self.hash, key.encode().as_ref());
-        self.hash = crc32c::crc32c_append(self.hash, value);
         Ok(())
+    }
+
+    fn counts(
+        &self,
+        key: RowKey,
+        is_kept: impl FnOnce() -> Result<bool, StorageError>,
+    ) -> Result<bool, StorageError> {
+        let main = key.revision.main;
+        Ok(main <= self.revision
+            && (main > self.compact_revision || !self.keeps_any || is_kept()?)
+            && !(key.is_tombstone && main == self.compact_revision))
     }
 
     pub(crate) fn finish(&self) -> RevisionHash {
@@ -154,15 +158,29 @@ pub(crate) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, Error> {
 /// If the revision is compacted or in the future, or a row cannot be read.
 pub fn hash_database(view: &View, revision: i64) -> Result<HashKv, Error> {
     // The pass also verifies the checksums, and records any damage in the view.
-    let mut loader = crate::Loader::default();
-    let scan =
-        RowPass::new(view).finish(view, &mut |key, value| loader.add(key, value)).into_scan(view);
+    let (mut loader, mut rows) = (crate::Loader::default(), Vec::new());
+    let passed = RowPass::new(view).finish(view, &mut |key, value| {
+        loader.add(key, value);
+        rows.push(RowHash::new(key, value));
+    });
+    let scan = passed.into_scan(view);
+    if scan.is_none() {
+        let hash = |row: Result<(_, backend::Value<'_>), _>| {
+            row.map(|(key, value)| RowHash::new(key, &value))
+        };
+        rows = view.rows(..)?.map(hash).collect::<Result<_, backend::Error>>()?;
+    }
+    rows.sort_unstable();
     let Loaded { index, current, compacted, .. } = loader.with_scan(scan).finish(view)?;
     let at = resolve(revision, current, compacted)?;
-    let keeps_any = compacted > NEVER_COMPACTED && index.keeps_any(at, false);
-    let hasher = KvHasher::new(at, compacted, keeps_any);
-    let hashed = hash_rows(view, hasher, |key| Ok(kept_by_hash(&index, key, at)))?;
-    Ok(HashKv { hashed, current_revision: current })
+    let kept = index.live_revisions(at);
+    let mut hasher = KvHasher::new(at, compacted, !kept.is_empty());
+    for row in rows {
+        if hasher.counts(row.key, || Ok(kept.binary_search(&row.key.revision).is_ok()))? {
+            hasher.hash = row.append_to(hasher.hash);
+        }
+    }
+    Ok(HashKv { hashed: hasher.finish(), current_revision: current })
 }
 
 /// Adds all rows up to the revision of the hash. `kept` returns the row of a key that would be kept there.

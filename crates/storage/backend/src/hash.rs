@@ -6,7 +6,7 @@
 //! Upstream: `server/mvcc/backend/backend.go` `Hash`, `server/etcdserver/api/v3rpc/maintenance.go` (3.5.30).
 
 use crate::schema::{Bucket, meta};
-use crate::{Error, View};
+use crate::{Error, RowHash, View};
 
 /// Selects the rows of `meta` to leave out, because they differ between members with the same data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,11 +34,20 @@ impl HashRule {
     }
 }
 
-/// Returns the hash, and the number of rows in it.
-pub(crate) fn hash_and_count(view: &View, rule: HashRule) -> Result<(u32, u64), Error> {
+/// Returns the hash, and the number of rows in it. `known` are all rows of the `key` bucket in order, if they were read already.
+pub(crate) fn hash_and_count(
+    view: &View,
+    rule: HashRule,
+    known: Option<&[RowHash]>,
+) -> Result<(u32, u64), Error> {
     let (mut crc, mut rows) = (0, 0);
     for bucket in Bucket::ALL {
         crc = crc32c::crc32c_append(crc, bucket.name().as_bytes());
+        if let Some(known) = known.filter(|_| bucket == Bucket::Key) {
+            crc = known.iter().fold(crc, |crc, row| row.append_to(crc));
+            rows += known.len() as u64;
+            continue;
+        }
         for row in view.scan(bucket, &[], None)? {
             let (key, value) = row?;
             if !rule.excludes(bucket, &key) {

@@ -55,6 +55,7 @@ mod hash;
 mod open;
 mod own_files;
 mod pending;
+mod row_hashes;
 mod row_log;
 mod row_pass;
 mod scan;
@@ -77,6 +78,7 @@ pub use open::{
     open_view, remove_leftovers, snapshot_db_name,
 };
 pub use own_files::OwnFile;
+pub use row_hashes::RowHash;
 pub use row_pass::{FileScan, Passed, RowPass, RowSink};
 pub use scan::{Rows, Scan};
 pub use shared::{Reader, Size};

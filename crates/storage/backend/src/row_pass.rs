@@ -68,7 +68,7 @@ pub struct RowPass {
 pub struct Passed {
     findings: bolt::Findings,
     /// The first problem of any kind.
-    pub(crate) problem: Option<Error>,
+    pub problem: Option<Error>,
 }
 
 impl Passed {

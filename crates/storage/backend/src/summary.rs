@@ -1,6 +1,6 @@
 //! Summary of a database, as `etcdutl snapshot status` shows it.
 
-use crate::{Error, HashRule, View, hash};
+use crate::{Error, HashRule, RowHash, View, hash};
 
 /// Content of a database in figures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,8 +15,8 @@ pub struct Summary {
     pub size_bytes: u64,
 }
 
-pub(crate) fn summary(view: &View) -> Result<Summary, Error> {
-    let (hash, rows) = hash::hash_and_count(view, HashRule::EveryRow)?;
+pub(crate) fn summary(view: &View, known: Option<&[RowHash]>) -> Result<Summary, Error> {
+    let (hash, rows) = hash::hash_and_count(view, HashRule::EveryRow, known)?;
     Ok(Summary {
         hash,
         revision: view.last_tree_row()?.map_or(0, |row| row.revision.main),

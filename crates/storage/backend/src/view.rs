@@ -283,12 +283,12 @@ impl View {
 
     /// Hash over all buckets (`Maintenance.Hash`). Commit first, as etcd does, so that members compare their durable content.
     pub fn hash(&self, rule: HashRule) -> Result<u32, Error> {
-        hash::hash_and_count(self, rule).map(|(hash, _)| hash)
+        hash::hash_and_count(self, rule, None).map(|(hash, _)| hash)
     }
 
-    /// Hashes and counts all rows. Reads the whole file.
-    pub fn summary(&self) -> Result<Summary, Error> {
-        summary::summary(self)
+    /// Hashes and counts all rows. Reads the whole file, unless all rows of the `key` bucket are `known`, in order.
+    pub fn summary(&self, known: Option<&[crate::RowHash]>) -> Result<Summary, Error> {
+        summary::summary(self, known)
     }
 
     /// Takes the file's pages out of the process's resident memory. Call it after a pass over all rows.

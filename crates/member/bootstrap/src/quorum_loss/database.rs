@@ -3,12 +3,13 @@
 //! Besides `db`, a directory may have an `INDEX.snap.db` that came from the leader and was not installed yet. Values have no
 //! checksums, so only the comparison can find a changed byte in one.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, Read as _};
 use std::sync::Arc;
 
-use backend::View;
 use backend::schema::{cluster, members, meta};
+use backend::{RowHash, RowPass, RowSink as _};
 use machine::Version;
 use vfs::{Dir, File, Lock, OpenMode};
 
@@ -26,7 +27,10 @@ pub(super) struct Database {
     /// The higher of cluster version and storage version.
     pub(super) version: Option<Version>,
     compacted: i64,
-    view: View,
+    /// In order.
+    rows: Vec<RowHash>,
+    /// Saves the first replay from reading the file again.
+    pub(super) loader: Cell<mvcc::Loader>,
 }
 
 /// The databases of a directory.
@@ -61,11 +65,15 @@ impl Databases {
         }
         for name in names {
             let path = snap.path().join(&name);
-            // A bad sector is an error here. In the memory map it would end the process.
-            let readable = snap
-                .open(&name, OpenMode::Read)
-                .and_then(|file| io::copy(&mut FileReader::new(&*file), &mut io::sink()));
-            let opened = match readable {
+            // After a failure, a plain read tells a bad sector from a passing error.
+            let read = Database::open(snap, &name).map(Ok).or_else(|_| -> io::Result<_> {
+                io::copy(
+                    &mut FileReader::new(&*snap.open(&name, OpenMode::Read)?),
+                    &mut io::sink(),
+                )?;
+                Ok(Database::open(snap, &name))
+            });
+            let opened = match read {
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
                     return Err(RecoverError::Denied { path });
                 }
@@ -77,7 +85,7 @@ impl Databases {
                     return Err(RecoverError::Unreadable { path, source });
                 }
                 Err(error) => Err(error.to_string()),
-                Ok(_) => Database::open(snap, name).map_err(|error| error.to_string()),
+                Ok(opened) => opened.map_err(|error| error.to_string()),
             };
             found.has_file = true;
             match opened {
@@ -99,10 +107,25 @@ impl Databases {
 }
 
 impl Database {
-    fn open(snap: &Arc<dyn Dir>, file: String) -> Result<Self, Box<dyn std::error::Error>> {
-        let (view, _) = backend::check_received(snap, &file, 0, |view, key, value| {
-            Ok::<(), machine::OpenError>(mvcc::check_row(view, key, value)?)
+    fn open(snap: &Arc<dyn Dir>, file: &str) -> Result<Self, Box<dyn std::error::Error>> {
+        let (view, source) = (backend::open_view(snap, file)?, snap.open(file, OpenMode::Read)?);
+        let (mut pass, mut loader) = (RowPass::new(&view), mvcc::Loader::default());
+        let (mut rows, mut malformed) = (Vec::new(), None);
+        let mut visit = |key, value: &[u8]| {
+            malformed = malformed.take().or_else(|| mvcc::check_row(&view, key, value).err());
+            loader.add(key, value);
+            rows.push(RowHash::new(key, value));
+        };
+        // The free pages too, because the copy reads them.
+        let mut pages = FileReader::new(&*source).take(view.size().total_bytes);
+        crate::saved::read_database(&mut pages, false, |piece, offset| {
+            pass.follow(offset, piece, &mut visit);
+            Ok(())
         })?;
+        let mut passed = pass.finish(&view, &mut visit);
+        passed.problem.take().map_or(Ok(()), Err)?;
+        malformed.map_or(Ok(()), Err)?;
+        rows.sort_unstable();
         machine::check_small_buckets(&view)?;
         let index = meta::consistent_index(&view)?;
         if index > INDEX_MAX {
@@ -122,39 +145,33 @@ impl Database {
         let version = version.max(parse(meta::storage_version(&view)?));
         view.release_memory();
         Ok(Self {
-            file,
+            file: file.to_owned(),
             applied: Position { term, index },
             revision,
             ids,
             version,
             compacted,
-            view,
+            rows,
+            loader: loader.with_scan(passed.into_scan(&view)).into(),
         })
     }
 
     /// Returns the first revision at which the keys differ. Rows that one database has compacted or not received do not count.
-    fn first_difference(&self, other: &Self) -> Result<Option<i64>, backend::Error> {
+    fn first_difference(&self, other: &Self) -> Option<i64> {
         let in_both = self.compacted.max(other.compacted).saturating_add(1)
             ..=self.revision.min(other.revision);
-        let (mut own_rows, mut other_rows) = (self.view.rows(..)?, other.view.rows(..)?);
-        let (mut own, mut theirs) = (own_rows.next().transpose()?, other_rows.next().transpose()?);
-        loop {
-            let keys = [&own, &theirs].map(|row| row.as_ref().map(|(key, _)| *key));
-            let Some(key) = keys.into_iter().flatten().min() else { return Ok(None) };
-            let is_equal = match (&own, &theirs) {
-                (Some((a, one)), Some((b, another))) if a == b => **one == **another,
-                _ => !in_both.contains(&key.revision.main),
-            };
-            if !is_equal {
-                return Ok(Some(key.revision.main));
-            }
-            if keys[0] == Some(key) {
-                own = own_rows.next().transpose()?;
-            }
-            if keys[1] == Some(key) {
-                theirs = other_rows.next().transpose()?;
-            }
-        }
+        let first_unmatched = |(rows, others): (&Vec<RowHash>, &Vec<RowHash>)| {
+            let differs =
+                |row: &&RowHash| match others.binary_search_by_key(&row.key, |other| other.key) {
+                    Ok(at) => others[at] != **row,
+                    Err(_) => in_both.contains(&row.key.revision.main),
+                };
+            rows.iter().find(differs).map(|row| row.key.revision.main)
+        };
+        [(&self.rows, &other.rows), (&other.rows, &self.rows)]
+            .into_iter()
+            .filter_map(first_unmatched)
+            .min()
     }
 }
 
@@ -178,7 +195,7 @@ pub(super) fn compare(sources: &mut [Examined]) -> Result<(), RecoverError> {
     let pairs = || (0..count).flat_map(|a| (a + 1..count).map(move |b| (a, b)));
     for (a, b) in pairs() {
         if let (Some(one), Some(other)) = (&sources[a].databases.best, &sources[b].databases.best) {
-            let difference = one.first_difference(other)?;
+            let difference = one.first_difference(other);
             (differences[a][b], differences[b][a]) = (difference, difference);
         }
     }

@@ -116,7 +116,9 @@ fn open(survey: &Survey, snap: &Arc<dyn Dir>) -> Result<Machine, RecoverError> {
         None => Version::EMULATED[0],
     };
     let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
-    let (writer, _) = backend::open(snap, &options)?;
+    let mut rows = survey.base().map(|base| base.loader.take()).unwrap_or_default();
+    let (writer, _) = backend::open_keeping_leftovers(snap, &options, &mut rows)?;
+    writer.view().refuse_damage()?;
     let mut conf_state = raftpb::ConfState::default();
     let recorded = backend::schema::meta::conf_state(&writer.view())?.unwrap_or_default();
     for member in members::all(&writer.view())? {
@@ -135,7 +137,8 @@ fn open(survey: &Survey, snap: &Arc<dyn Dir>) -> Result<Machine, RecoverError> {
         ..machine::Options::new(0, version)
     };
     // The new member resumes a compaction that is scheduled.
-    let (machine, _) = Machine::open(options, writer, &raftpb::Snapshot { data: None, metadata })?;
+    let (machine, _) =
+        Machine::open_with(options, writer, &raftpb::Snapshot { data: None, metadata }, rows)?;
     Ok(machine)
 }
 

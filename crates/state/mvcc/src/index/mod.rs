@@ -123,6 +123,19 @@ impl KeyIndex {
         .is_break()
     }
 
+    /// Returns the rows that a compaction at `at` keeps, without tombstones, in order.
+    pub(crate) fn live_revisions(&self, at: i64) -> Vec<Revision> {
+        let mut revisions = Vec::new();
+        let _ = self.visit_entries(KeyRange::From(&[]), &mut |_, entry| {
+            revisions.extend(
+                entry.kept_at(at).filter(|kept| !kept.is_tombstone).map(|kept| kept.revision),
+            );
+            ControlFlow::Continue(())
+        });
+        revisions.sort_unstable();
+        revisions
+    }
+
     /// Returns the row of `key` that a compaction at `at` keeps, which may be a tombstone at `at`.
     pub(crate) fn kept_at(&self, key: &[u8], at: i64) -> Option<KeptRow> {
         self.keys.get(key)?.kept_at(at)
