@@ -79,43 +79,9 @@ fn request_of(entry: Committed) -> Result<Option<Op>, Fatal> {
 /// # Errors
 /// If no version of etcd writes such an entry.
 pub fn oldest_version(entry: Committed) -> Result<Version, Fatal> {
-    Ok(match request_of(entry)? {
-        // The request names the version that the test wants.
-        Some(Op::DowngradeVersionTest(request)) => {
-            Version::parse(&request.ver).unwrap_or(OLDEST_STORAGE).max(Version::v3(6, 0))
-        }
-        Some(
-            Op::V2(_)
-            | Op::Range(_)
-            | Op::Put(_)
-            | Op::DeleteRange(_)
-            | Op::Txn(_)
-            | Op::Compaction(_)
-            | Op::LeaseGrant(_)
-            | Op::LeaseRevoke(_)
-            | Op::LeaseCheckpoint(_)
-            | Op::Alarm(_)
-            | Op::AuthEnable(_)
-            | Op::AuthDisable(_)
-            | Op::Authenticate(_)
-            | Op::AuthStatus(_)
-            | Op::AuthUserAdd(_)
-            | Op::AuthUserDelete(_)
-            | Op::AuthUserGet(_)
-            | Op::AuthUserChangePassword(_)
-            | Op::AuthUserGrantRole(_)
-            | Op::AuthUserRevokeRole(_)
-            | Op::AuthUserList(_)
-            | Op::AuthRoleList(_)
-            | Op::AuthRoleAdd(_)
-            | Op::AuthRoleDelete(_)
-            | Op::AuthRoleGet(_)
-            | Op::AuthRoleGrantPermission(_)
-            | Op::AuthRoleRevokePermission(_)
-            | Op::ClusterVersionSet(_)
-            | Op::ClusterMemberAttrSet(_)
-            | Op::DowngradeInfoSet(_),
-        )
-        | None => OLDEST_STORAGE,
-    })
+    let Some(Op::DowngradeVersionTest(request)) = request_of(entry)? else {
+        return Ok(OLDEST_STORAGE);
+    };
+    // The request names the version that the test wants.
+    Ok(Version::parse(&request.ver).unwrap_or(OLDEST_STORAGE).max(Version::v3(6, 0)))
 }

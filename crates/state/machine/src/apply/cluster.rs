@@ -27,6 +27,7 @@ impl Machine {
         op: &Op,
         applied: &mut Applied,
     ) -> Result<Option<Outcome>, Fatal> {
+        #[expect(clippy::wildcard_enum_match_arm, reason = "the caller lists all other requests")]
         let outcome = match op {
             Op::ClusterVersionSet(request) => {
                 let version = parse_version(entry, &request.ver)?;
@@ -61,33 +62,7 @@ impl Machine {
                 applied.op = None;
                 return Ok(applied.outcome.take());
             }
-            Op::Range(_)
-            | Op::Put(_)
-            | Op::DeleteRange(_)
-            | Op::Txn(_)
-            | Op::Compaction(_)
-            | Op::LeaseGrant(_)
-            | Op::LeaseRevoke(_)
-            | Op::LeaseCheckpoint(_)
-            | Op::Alarm(_)
-            | Op::AuthEnable(_)
-            | Op::AuthDisable(_)
-            | Op::Authenticate(_)
-            | Op::AuthStatus(_)
-            | Op::AuthUserAdd(_)
-            | Op::AuthUserDelete(_)
-            | Op::AuthUserGet(_)
-            | Op::AuthUserChangePassword(_)
-            | Op::AuthUserGrantRole(_)
-            | Op::AuthUserRevokeRole(_)
-            | Op::AuthUserList(_)
-            | Op::AuthRoleList(_)
-            | Op::AuthRoleAdd(_)
-            | Op::AuthRoleDelete(_)
-            | Op::AuthRoleGet(_)
-            | Op::AuthRoleGrantPermission(_)
-            | Op::AuthRoleRevokePermission(_)
-            | Op::DowngradeVersionTest(_) => return Ok(None),
+            _ => return Ok(None),
         };
         Ok(Some(outcome))
     }
