@@ -144,7 +144,7 @@ impl CommitJob {
                         let mut target =
                             tx.bucket(bucket.name().as_bytes())?.ok_or_else(missing)?;
                         target.set_fill_percent(APPEND_FILL_PERCENT);
-                        target.apply_sorted(
+                        target.apply_shared(
                             self.rows(&maps).map(|(key, value)| (key.encode(), value)),
                         )?;
                     }

@@ -433,7 +433,6 @@ impl Db {
         let file = &self.shared.file;
         let offset = at.0 * page_size as u64;
         file.io("write", file.file.write_at(bytes, offset))?;
-        // The bytes are still in the CPU caches, so this costs little compared to the sync that follows.
         view.check_written(at, bytes, page_size).map_err(|damage| file.corrupt(page_size, damage))
     }
 

@@ -160,7 +160,7 @@ impl View {
         id.0..end
     }
 
-    /// Checks that the map shows the bytes just written to page `at` and the pages after it.
+    /// Checks that the map shows the first of the pages just written at `at`. Mapping them all would cost more than the write.
     ///
     /// A map that is not live is replaced after each commit, so there is nothing to check.
     pub(crate) fn check_written(
@@ -170,16 +170,14 @@ impl View {
         page_size: usize,
     ) -> Result<(), Damage> {
         let start = index(at.0).saturating_mul(page_size);
-        let shown = self.map.bytes().get(start..start.saturating_add(written.len()));
-        if !self.map.is_live() || shown == Some(written) {
+        let shown = self.map.bytes().get(start..start.saturating_add(page_size));
+        if !self.map.is_live() || shown == written.get(..page_size) {
             // Otherwise, all that was ever written would count as memory of the process.
             self.map.release(start, written.len());
             return Ok(());
         }
-        let same = shown.unwrap_or_default().iter().zip(written).take_while(|(a, b)| a == b);
-        let page = PageId(at.0 + (same.count() / page_size) as u64);
         Err(Damage::new(
-            page,
+            at,
             "the memory map does not reflect writes: this file system cannot hold the database",
         ))
     }

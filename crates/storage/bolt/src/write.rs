@@ -178,7 +178,15 @@ impl<'tx> BucketMut<'tx> {
         &mut self,
         ops: impl IntoIterator<Item = (K, Option<V>)>,
     ) -> Result<(), Error> {
-        self.draft.apply_sorted(self.bucket, ops.into_iter())
+        self.draft.apply_sorted(self.bucket, ops.into_iter(), |_| None)
+    }
+
+    /// Like [`Self::apply_sorted`], but keeps references to large values instead of copies.
+    pub fn apply_shared<'v, K: AsRef<[u8]>>(
+        &mut self,
+        ops: impl Iterator<Item = (K, Option<&'v bytes::Bytes>)>,
+    ) -> Result<(), Error> {
+        self.draft.apply_sorted(self.bucket, ops, |&value| Some(value.clone()))
     }
 
     /// Sets how full the pages of this bucket are after a split, in this transaction. etcd uses 0.9 for buckets

@@ -8,6 +8,8 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use crate::bucket::{DEPTH_MAX, cycle_error};
 use crate::free::Run;
 use crate::page::{
@@ -20,10 +22,14 @@ use crate::{Error, KEY_BYTES_MAX, ReadTx, VALUE_BYTES_MAX};
 /// New keys and values are collected in chunks of this size, which never move.
 const CHUNK_BYTES: usize = 256 << 10;
 
+/// A value of this size is shared with the caller instead, if that has it as [`Bytes`].
+const SHARED_BYTES_MIN: usize = 1024;
+const SHARED_CHUNK: u32 = u32::MAX;
+
 /// A reference to bytes of the base state or of the transaction.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Slice {
-    /// 0 means the memory map, n means chunk n - 1.
+    /// 0 means the memory map, n means chunk n - 1. With [`SHARED_CHUNK`], the offset is the number of a shared value.
     chunk: u32,
     len_bytes: u32,
     offset: u64,
@@ -48,16 +54,24 @@ impl Slice {
 pub(super) struct Store {
     base: ReadTx,
     chunks: Vec<Vec<u8>>,
+    shared: Vec<Bytes>,
 }
 
 impl Store {
     // Only this module creates slices, from checked ranges, so an invalid one is a bug.
     pub(super) fn bytes(&self, slice: Slice) -> &[u8] {
-        let source = match slice.chunk.checked_sub(1) {
-            None => self.base.snapshot.bytes(),
-            Some(chunk) => &self.chunks[chunk as usize],
+        let source = match slice.chunk {
+            0 => self.base.snapshot.bytes(),
+            SHARED_CHUNK => return &self.shared[index(slice.offset)],
+            chunk => &self.chunks[chunk as usize - 1],
         };
         &source[index(slice.offset)..index(slice.offset) + slice.len()]
+    }
+
+    fn share(&mut self, bytes: Bytes) -> Slice {
+        let len_bytes = u32::try_from(bytes.len()).expect("values are checked to be below 2 GiB");
+        self.shared.push(bytes);
+        Slice { chunk: SHARED_CHUNK, len_bytes, offset: self.shared.len() as u64 - 1 }
     }
 
     fn add(&mut self, bytes: &[u8]) -> Slice {
@@ -199,7 +213,7 @@ impl Draft {
             children: BTreeMap::new(),
             is_changed: false,
         };
-        let store = Store { base, chunks: Vec::new() };
+        let store = Store { base, chunks: Vec::new(), shared: Vec::new() };
         Self { store, nodes: Vec::new(), buckets: vec![root], freed: Vec::new(), fill_percent }
     }
 
@@ -354,6 +368,7 @@ impl Draft {
         &mut self,
         bucket: BucketIndex,
         mut ops: impl Iterator<Item = (K, Option<V>)>,
+        share: fn(&V) -> Option<Bytes>,
     ) -> Result<(), Error> {
         let mut next = ops.next();
         while let Some((key, _)) = &next {
@@ -364,7 +379,7 @@ impl Draft {
                 items.binary_search_by(|item| self.store.bytes(item.key).cmp(key.as_ref()));
             let mut rest = items.split_off(at).into_iter();
             let mut merge = Merge { items, touched: None, removed: false };
-            let result = merge.run(&mut self.store, &mut rest, &mut next, &mut ops, until);
+            let result = merge.run(&mut self.store, &mut rest, &mut next, &mut ops, until, share);
             merge.items.extend(rest);
             if merge.touched.is_some() {
                 self.buckets[bucket].is_changed = true;
@@ -663,6 +678,7 @@ impl Merge {
         next: &mut Option<(K, Option<V>)>,
         ops: &mut impl Iterator<Item = (K, Option<V>)>,
         until: Option<Slice>,
+        share: fn(&V) -> Option<Bytes>,
     ) -> Result<(), Error> {
         while let Some((key, value)) = &next {
             let key = key.as_ref();
@@ -687,7 +703,12 @@ impl Merge {
                     self.removed = true;
                     rest.next();
                 }
-                (old, Some(value)) => self.put(store, rest, old, key, value.as_ref())?,
+                (old, Some(value)) => {
+                    let shared = Some(value)
+                        .filter(|value| value.as_ref().len() >= SHARED_BYTES_MIN)
+                        .and_then(share);
+                    self.put(store, rest, old, key, value.as_ref(), shared)?;
+                }
             }
             let following = ops.next();
             if following.as_ref().is_some_and(|(following, _)| following.as_ref() <= key) {
@@ -706,6 +727,7 @@ impl Merge {
         old: Option<Item>,
         key: &[u8],
         value: &[u8],
+        shared: Option<Bytes>,
     ) -> Result<(), Error> {
         check_value(value)?;
         if let Some(item) = old {
@@ -716,11 +738,11 @@ impl Merge {
             }
         }
         self.touch();
+        let value = if let Some(shared) = shared { store.share(shared) } else { store.add(value) };
         let key = match old {
             Some(item) => item.key,
             None => store.add(key),
         };
-        let value = store.add(value);
         self.items.push(Item { key, content: Content::Value(value) });
         Ok(())
     }
