@@ -258,7 +258,9 @@ impl World {
             let backlog = live.seen.uncommitted;
             require(backlog <= swarm.backlog_bytes + SLACK_BYTES, "queues are bounded", backlog)?;
             let led_us = if node.is_leader() { now_us - degraded.began_us } else { 0 };
-            let led_us_max = 3 * condition.election_us + 8 * condition.sync_us + SLACK_US;
+            // If its successor's disk is slow, it can be elected again, and must then hand over again.
+            let terms = 1 + live.status.term.0.saturating_sub(degraded.leader.1).min(1);
+            let led_us_max = terms * (3 * condition.election_us + 8 * condition.sync_us + SLACK_US);
             // A leader does not stop writes for a successor whose disk looks stalled too.
             let may_lead = led_us <= led_us_max
                 || condition.harm == Some(Harm::Paused)
