@@ -32,6 +32,12 @@ pub use process::{Process, Spawner, show_logs_on_error};
 pub use reference::check_reference_page;
 pub use socket::{accept, connect, connect_unix};
 
+/// Returns the value of a series, such as `name{label="value"}`, in a page of Prometheus metrics.
+#[must_use]
+pub fn metric<T: std::str::FromStr>(page: &str, series: &str) -> Option<T> {
+    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}
+
 /// Limit of each wait. It is long enough for a busy machine, so only a failing test reaches it.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 

@@ -132,9 +132,8 @@ impl Proxy {
 
     async fn metric(&self, name: &str) -> i64 {
         let (_, body) = self.http("/proxy/metrics").await;
-        let name = format!("etcd_grpc_proxy_{name}_total ");
-        let line = body.lines().find_map(|line| line.strip_prefix(&name));
-        line.unwrap_or_else(|| panic!("no {name}in {body}")).parse().unwrap()
+        let name = format!("etcd_grpc_proxy_{name}_total");
+        testenv::metric(&body, &name).unwrap_or_else(|| panic!("no {name} in {body}"))
     }
 
     async fn wait_for_metric(&self, name: &str, expected: i64) {

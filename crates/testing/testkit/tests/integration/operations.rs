@@ -138,8 +138,7 @@ impl Single {
     }
 
     fn metric(&self, series: &str) -> Option<f64> {
-        let (_, page) = crate::http::get(&self.member.endpoint(), "/metrics");
-        page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+        testenv::metric(&crate::http::get(&self.member.endpoint(), "/metrics").1, series)
     }
 }
 

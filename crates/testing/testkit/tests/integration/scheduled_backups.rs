@@ -108,8 +108,7 @@ impl Site {
 
 fn metric(member: &Member, name: &str) -> f64 {
     let (_, page) = get(&member.endpoint(), "/metrics");
-    let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.unwrap_or_else(|| panic!("{name} is missing")).parse().unwrap()
+    testenv::metric(&page, name).unwrap_or_else(|| panic!("{name} is missing"))
 }
 
 #[track_caller]

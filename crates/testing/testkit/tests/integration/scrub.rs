@@ -142,8 +142,7 @@ fn http(cluster: &Cluster, node: usize, path: &str) -> (u16, String) {
 }
 
 fn metric(cluster: &Cluster, node: usize, series: &str) -> Option<f64> {
-    let (_, page) = http(cluster, node, "/metrics");
-    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+    testenv::metric(&http(cluster, node, "/metrics").1, series)
 }
 
 fn file(cluster: &Cluster, node: usize, name: &str) -> PathBuf {
