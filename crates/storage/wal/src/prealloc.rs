@@ -66,8 +66,12 @@ impl Preallocator {
     /// After an error (a full disk, say) the log stays usable: the next cut tries again.
     pub fn run(&self) -> Result<(), Error> {
         let mut slot = self.slot.lock();
-        if self.next_bytes() < self.segment_bytes && !slot.is_closed {
-            self.remove(&mut slot)?;
+        if slot.ready.is_some() {
+            drop(slot);
+            // In place, because another process could take its space between a removal and a new reservation.
+            let fits = self.has_free(self.segment_bytes - self.next_bytes() + self.step_bytes());
+            return if fits { self.regrow(self.segment_bytes) } else { Ok(()) };
+        } else if !slot.is_closed {
             self.next_bytes.store(self.segment_bytes, Ordering::Relaxed);
             let reserved = self.reserve(&mut slot, true);
             self.next_bytes
@@ -165,7 +169,10 @@ impl Preallocator {
     /// Takes back up to `bytes` of the space that [`Preallocator::shrink`] has freed. A full volume is no error.
     pub fn regrow(&self, bytes: u64) -> Result<(), Error> {
         let mut slot = self.slot.lock();
-        let Some(next) = &mut slot.ready else { return Ok(()) };
+        let Some(next) = slot.ready.as_mut().filter(|next| next.len_bytes < self.segment_bytes)
+        else {
+            return Ok(());
+        };
         let len_bytes = next.len_bytes.saturating_add(bytes).min(self.segment_bytes);
         let result = match next.file.allocate(len_bytes) {
             // The file system may have kept a part.

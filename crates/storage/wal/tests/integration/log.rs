@@ -365,6 +365,8 @@ fn next_segment_takes_back_only_the_space_that_is_free() {
     let next = log.preallocator();
     next.run().unwrap();
     assert!(next.shrink(30_000).unwrap());
+    disk.set_capacity(Some(disk.used_bytes()));
+    next.run().unwrap();
     for (free_bytes, expected) in [(0, 34_000), (50_000, 54_000), (50_000, 64_000)] {
         disk.set_capacity(Some(disk.used_bytes() + free_bytes));
         next.regrow(20_000).unwrap();
