@@ -72,8 +72,10 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
                 cluster.etcdctl_at(member, &["member", "promote", &learner.info.id]),
             ),
             None => (
-                "No voter has intact files. Check the disks, and restore a backup with etcdutl snapshot restore. Without a backup, stop one \
-                 member, if possible one that still serves, and accept its data with etcdutl defrag --accept-damage. Then check again",
+                "No voter has intact files. Check the disks, and keep the data directories: they may have writes that the backups lack. \
+                 Stop the members, and run etcdutl recover --dry-run on them. Only if that fails or has less, restore a backup with \
+                 etcdutl snapshot restore. Without a backup, take one member, if possible one that has still served, \
+                 and accept its data with etcdutl defrag --accept-damage. Then check again",
                 cluster.recheck(),
             ),
         };
@@ -85,7 +87,8 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
     if is_needed || !cluster.known().any(|(other, _)| is_source(other)) {
         return (
             "Do not replace it yet: it may have the only current data. It sends no snapshot, so writes stop if the quorum needs a member \
-             that is far behind. Start the members that are down. If they are lost, restore a backup, or accept its data: stop \
+             that is far behind. Start the members that are down. If they are lost, keep its data directory, and try etcdutl recover \
+             --dry-run on it. Only if that fails or has less, restore a backup, or accept its data: stop \
              it, and run etcdutl defrag --accept-damage. To see which members have caught up",
             cluster.etcdctl_at(member, &["endpoint", "status", "--cluster"]),
         );

@@ -49,7 +49,7 @@ pub enum StartError {
     /// A restored member has a peer that knows it from before the restore.
     #[error(
         "this member has restored data, but a peer still runs its old cluster. {}. To bring back only this member, move its data aside and \
-         run `etcdctl member replace`",
+         run `etcdctl member replace MEMBER_ID NAME`",
         wal::lost::RESTORE_ADVICE
     )]
     RestoredTooEarly,

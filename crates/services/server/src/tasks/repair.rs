@@ -169,7 +169,8 @@ fn report(server: &Server, cause: Cause, waiting: Option<&str>) {
         return tracing::error!(
             advice = format!(
                 "Check the disk. If a learner is intact, promote it: its data then replaces this member's, including writes that \
-                 depended on damaged keys. Otherwise keep this data directory, which may have writes that the backups lack, and restore \
+                 depended on damaged keys. Otherwise keep this data directory, which may have writes that the backups lack. Stop the \
+                 members, and run `etcdutl recover --dry-run` on their directories. Only if that fails or has less, restore \
                  a backup into a new one with `etcdutl snapshot restore`. {accept}"
             ),
             "no voter has an intact database; this member keeps serving, and takes no backups"
