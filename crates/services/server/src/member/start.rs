@@ -167,7 +167,8 @@ async fn open(
     probes.set_reason("start", "opening the data directory");
     let own_config = config.clone();
     let has_begun = run_blocking(move || bootstrap::has_begun(&own_config)).await?;
-    let opened = open_files(config, dialler, joined, has_begun);
+    // Boxed, because an unoptimised build has a copy on the stack for each move.
+    let opened = Box::pin(open_files(config, dialler, joined, has_begun));
     let is_founder = !has_begun && config.initial_cluster_state != ClusterState::Existing;
     let (parts, joining) =
         if is_founder { turning_away(peer_listeners, opened).await? } else { opened.await? };
