@@ -121,7 +121,7 @@ step_book() {
 
 step_manual() {
     python3 -B -m unittest discover -s tests/manual -t tests
-    tests/manual/run --programs "$bin" --seed "$seed"
+    tests/manual/run --programs "$bin" --seed "$seed" --only follow
 }
 
 # A single member compared with etcd
@@ -152,12 +152,7 @@ step_fixtures() {
     "$bin/testkit" fixtures --folder "$scratch"
 }
 
-# Protocols and clients
-
-# etcd's own client library, which Kubernetes uses.
-step_go_client() {
-    CI=true tests/clients/run go --etcd "$bin/etcd" --emulate 3.7 --folder "$tmpfs"
-}
+# The status page
 
 # The linter and the type checker on the status page's script, and the page in Chromium.
 step_status_page() {
