@@ -169,8 +169,8 @@ pub struct Backups {
     rules: RetentionRules,
     /// The time of the last survey, and for how long the store had lacked entries then. It outlasts restarts, unlike `vacant_since`.
     store_lag: Option<(Duration, Duration)>,
-    /// See [`Standing::has_mismatch`].
-    has_mismatch: bool,
+    /// As of the last poll.
+    standing: Standing,
     /// When this member began its last successful backup.
     backed_up_at: Option<Duration>,
     /// Since when this member leaves a due backup to a peer.
@@ -210,7 +210,7 @@ impl Backups {
             },
             rules: settings.policy().retention,
             store_lag: None,
-            has_mismatch: false,
+            standing: Standing::default(),
             backed_up_at: None,
             deferred_since: None,
             ask_peers_at: Some(now),
@@ -285,9 +285,9 @@ impl Backups {
 
     /// Takes the applied entries from the feed, and returns the work that is due. Call this after each event and each tick.
     pub fn poll(&mut self, clock: &impl Clock, standing: Standing) -> Vec<Action> {
-        self.has_mismatch = standing.has_mismatch;
+        self.standing = standing;
         let was_archiving = self.chains.live().is_some();
-        if standing.is_damaged {
+        if standing.is_quarantined {
             self.chains.interrupt("this member's data is damaged");
             if let Step::Verified(..) = self.step {
                 self.step = Step::Idle;
@@ -310,7 +310,7 @@ impl Backups {
         if self.chains.is_ahead_of(time) {
             self.survey_at = self.survey_at.min(now);
         }
-        let is_unfit = standing.is_damaged || now - self.current_at > TAKEOVER_GRACE;
+        let is_unfit = standing.is_quarantined || now - self.current_at > TAKEOVER_GRACE;
         if self.request.take_if(|request| is_unfit && !request.has_begun).is_some() {
             self.response =
                 Some(Err("this member has no leader, a stalled disk or damaged data".to_owned()));
@@ -319,8 +319,8 @@ impl Backups {
         let mut actions = Vec::from_iter(
             upload.map(|(name, bytes)| Action::Upload(name, bytes, self.identity.marker)),
         );
-        if !self.is_stopping && !standing.is_damaged {
-            actions.extend(self.next_step(now, standing));
+        if !self.is_stopping && !standing.is_quarantined {
+            actions.extend(self.next_step(now));
             if let Some(interval) = self
                 .settings
                 .log_interval
@@ -395,7 +395,8 @@ impl Backups {
         None
     }
 
-    fn next_step(&mut self, now: Duration, standing: Standing) -> Option<Action> {
+    fn next_step(&mut self, now: Duration) -> Option<Action> {
+        let standing = self.standing;
         match self.step {
             Step::Idle => {
                 let due =
@@ -483,10 +484,8 @@ impl Backups {
     }
 
     fn prune(&mut self, pruning: Pruning, newest: ChainId, is_verified: bool) -> Option<Action> {
-        if self.has_mismatch || pruning.peer_has_mismatch {
-            tracing::warn!(
-                "kept the old backups, because the members have different data and the new ones may be wrong"
-            );
+        if self.standing.is_damaged || self.standing.has_mismatch || pruning.peer_has_mismatch {
+            tracing::warn!("kept the old backups, because the members' data differs or is damaged");
             self.step = Step::Idle;
             return None;
         }

@@ -115,6 +115,10 @@ impl Backups {
                 self.status.log_backup = continuation::full_backup(&survey.catalog, base.chain);
                 work = Some((job(Purpose::Continuation(base.point.index), true, true), Some(base)));
             }
+            Decision::BackUp { .. } if self.standing.is_damaged => {
+                self.survey_failed(Problem::Backup, "this member's database is damaged", now);
+                return None;
+            }
             Decision::BackUp { with_log, prunes } => {
                 let leaves_gap = log_end.is_some() && self.vacant_since.is_some();
                 let purpose = if leaves_gap { Purpose::Fallback } else { Purpose::FullBackup };

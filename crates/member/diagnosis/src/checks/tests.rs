@@ -278,6 +278,16 @@ fn only_a_member_with_evidence_against_itself_is_to_be_replaced() {
 }
 
 #[test]
+fn recovery_is_advised_before_a_restore_if_no_copy_is_intact() {
+    let mut cluster = healthy();
+    for member in &mut cluster.members {
+        member.facts.as_mut().unwrap().damage = vec!["digest".to_owned()];
+    }
+    let finding = format!("{:?}", diagnose(&cluster).findings[0]);
+    assert!(finding.find("etcdutl recover").unwrap() < finding.find("snapshot restore").unwrap());
+}
+
+#[test]
 fn damaged_member_that_cannot_hand_over_is_not_to_be_replaced() {
     let mut cluster = healthy();
     let facts = cluster.members[0].facts.as_mut().unwrap();

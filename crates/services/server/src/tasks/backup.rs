@@ -243,7 +243,7 @@ async fn run(
     // It ends with this thread's runtime.
     tokio::spawn(Arc::clone(&actions.files).keep_saved());
     loop {
-        let due = backups.poll(&clocks, standing(&actions.handles));
+        let due = backups.poll(&clocks, standing(&actions.handles.server));
         // Before the actions start, because a backup saves this state first.
         share_identity(&actions, &backups);
         share(&actions.handles, backups.status(), &backups);
@@ -294,22 +294,16 @@ async fn run(
     share(&actions.handles, status, &backups);
 }
 
-fn standing(handles: &Handles) -> Standing {
-    let (status, known) = (&handles.server.raft.status, handles.server.cluster.get());
-    let (leader, members) = (status.leader(), known.membership.members().map(|member| member.id));
+fn standing(server: &Server) -> Standing {
+    let (own, known, health) = (server.local.member_id.0, server.cluster.get(), &server.health);
+    let leader = server.raft.status.leader();
     Standing {
-        is_current: leader != raft::NodeId::NONE && handles.server.health.stalled().is_none(),
-        is_damaged: is_damaged(handles),
-        has_mismatch: handles.server.health.mismatch.is_set(),
-        turn: backup::turn(handles.server.local.member_id.0, leader.0, members),
+        is_current: leader != raft::NodeId::NONE && health.stalled().is_none(),
+        is_quarantined: health.quarantined.is_set() || known.has_alarm(own, AlarmType::Corrupt),
+        is_damaged: server.storage.has_wrong_checksum(),
+        has_mismatch: health.mismatch.is_set(),
+        turn: backup::turn(own, leader.0, known.membership.members().map(|member| member.id)),
     }
-}
-
-/// Returns true if this member is quarantined, its database is damaged, or a corruption check has raised an alarm for it.
-fn is_damaged(handles: &Handles) -> bool {
-    let own = handles.server.local.member_id.0;
-    let status = handles.server.status();
-    status.has_wrong_data() || handles.server.cluster.get().has_alarm(own, AlarmType::Corrupt)
 }
 
 /// Shows the status to the peers and on the metrics page.

@@ -173,7 +173,7 @@ fn report(server: &Server, cause: Cause, waiting: Option<&str>) {
                  members, and run `etcdutl recover --dry-run` on their directories. Only if that fails or has less, restore \
                  a backup into a new one with `etcdutl snapshot restore`. {accept}"
             ),
-            "no voter has an intact database; this member keeps serving, and takes no backups"
+            "no voter has an intact database; this member keeps serving, and takes no full backups"
         );
     };
     let advice = format!(

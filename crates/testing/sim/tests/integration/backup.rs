@@ -112,6 +112,7 @@ struct Member {
     tasks: Vec<(Duration, Task)>,
     isolated_until: Option<Duration>,
     disk_heals_at: Duration,
+    is_quarantined: bool,
     is_damaged: bool,
     clock_error_ms: i64,
     /// Index of the last snapshot from the leader. The member's WAL has no earlier entries.
@@ -129,6 +130,7 @@ impl Member {
             tasks: Vec::new(),
             isolated_until: None,
             disk_heals_at: now,
+            is_quarantined: false,
             is_damaged: false,
             clock_error_ms: 0,
             wal_start: 0,
@@ -352,6 +354,7 @@ impl World {
         let standing = Standing {
             // An isolated member notices late, so the read index has to stop it.
             is_current: true,
+            is_quarantined: member.is_quarantined,
             is_damaged: member.is_damaged,
             has_mismatch: self.has_mismatch,
             turn: backup::turn(member.settings.member_id.0, LEADER, 1..=3),

@@ -21,7 +21,7 @@ const VALUE: &[u8] = b"the value that gets damaged";
 const DAMAGED: &str = "the database is damaged";
 const OTHERS_DIFFER: &str = "scrubbing found members whose data differs from this member's";
 const LAST_COPY: &str =
-    "no voter has an intact database; this member keeps serving, and takes no backups";
+    "no voter has an intact database; this member keeps serving, and takes no full backups";
 const NO_SOURCE: &str =
     "rejecting a membership change, because no voter with an intact database would remain";
 const REPAIRED: &str =
@@ -405,7 +405,12 @@ fn member_that_does_not_scrub_keeps_its_backups_while_a_peer_reports_a_mismatch(
         cluster.set_flags(flags(false));
         cluster.start_node(2)?;
         restart_with_backups(cluster, 1, false).await?;
-        until_logged(cluster, 1, "kept the old backups, because the members have different data and the new ones may be wrong").await
+        until_logged(
+            cluster,
+            1,
+            "kept the old backups, because the members' data differs or is damaged",
+        )
+        .await
     });
 }
 

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
 
-use super::{Handles, HistoryFiles, is_damaged, time_of_day};
+use super::{Handles, HistoryFiles, standing, time_of_day};
 use crate::ops::peer_status;
 use crate::pipeline::pacer::wait_for_room;
 use crate::pipeline::reads::ReadError;
@@ -192,7 +192,7 @@ impl Actions {
             Ok(this.files.save()?)
         });
         saving.await??;
-        let (mut manifest, chunks) = capture.open(&self.settings);
+        let (manifest, chunks) = capture.open(&self.settings);
         let mut stream = super::stream::start(chunks, Arc::clone(self)).await?;
         self.check_mounted(marker).await?;
         stream.store_disk = self.check_folder_space(manifest.size_bytes).await?;
@@ -200,17 +200,14 @@ impl Actions {
         if marker.is_none() {
             store.put(&StoreId::from(manifest.chain).to_string(), StoreId::NOTICE.into()).await?;
         }
-        let quarantined = self.handles.server.health.quarantined.wait_for(true);
-        if !is_damaged(&self.handles) {
-            tokio::select! {
-                published = store.publish(&manifest, stream) => manifest = published?,
-                _ = quarantined => return Err("this member is quarantined".into()),
-            }
-        }
-        if is_damaged(&self.handles) {
+        let standing = standing(&self.handles.server);
+        if standing.is_quarantined || (standing.is_damaged && manifest.base.is_none()) {
             return Err("this member's data is damaged".into());
         }
-        Ok(manifest)
+        tokio::select! {
+            published = store.publish(&manifest, stream) => Ok(published?),
+            _ = self.handles.server.health.quarantined.wait_for(true) => Err("this member is quarantined".into()),
+        }
     }
 
     /// Checks that a share was not unmounted since the last survey.

@@ -137,12 +137,24 @@ fn members_take_turns_with_followers_first_and_keep_the_retention() {
 }
 
 #[test]
-fn peer_takes_over_from_a_damaged_member() {
+fn peer_takes_over_from_a_quarantined_member() {
     let (mut world, archiver) = World::archiving(|_| ());
-    world.members[archiver].is_damaged = true;
+    world.members[archiver].is_quarantined = true;
     world.run_for(seconds(4));
     assert_eq!((&world.copies[..], world.archivers()), (&[2][..], vec![2]));
     world.check_recovery();
+}
+
+#[test]
+fn damaged_members_that_serve_archive_their_log_but_take_no_full_backup() {
+    let (mut world, archiver) = World::archiving(|settings| settings.interval = seconds(10));
+    world.members.iter_mut().for_each(|member| member.is_damaged = true);
+    world.run_for(seconds(25));
+    world.check_recovery();
+    world.crash(archiver);
+    world.run_for(seconds(15));
+    world.check_recovery();
+    assert_eq!(world.copies.len(), 1);
 }
 
 #[test]
