@@ -1,4 +1,4 @@
-# Runs .ci/run in the privileged container of .ci/container.
+# Runs .ci/run in the privileged container of .ci/container, the tests on arm64, and the client's unit tests on macOS and Windows.
 name: check
 
 on:
@@ -28,3 +28,28 @@ jobs:
       - run: .ci/container .ci/run
         env:
           MICROMAMBA: ${{ runner.temp }}/micromamba
+
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install 1.95 --profile minimal
+      # Tests that need etcd, root or another tool are skipped.
+      - run: CI=false cargo +1.95 test --locked --workspace
+
+  client:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [macos-15, windows-2025]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install 1.95 --profile minimal
+      - run: cargo +1.95 test --locked --package retcd-client --lib

@@ -30,7 +30,6 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use locks::Mutex;
 use tls::Connector;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::UnixStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -411,12 +410,12 @@ async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver),
         }
         Address::Unix(path) => {
             let name = path.display().to_string();
-            let stream = UnixStream::connect(path).await.map_err(|error| {
+            let stream = tls::Socket::connect_unix(path).await.map_err(|error| {
                 let error = gotext::system_error(&error);
                 dial_error(&format_args!("dial unix {name}: connect: {error}"))
             })?;
             let (sender, connection, is_secure) =
-                handshake(stream.into(), &host_of_socket(path), endpoint, dialing).await?;
+                handshake(stream, &host_of_socket(path), endpoint, dialing).await?;
             let (authority, (was_used, streams_max)) = (endpoint.authority(), Default::default());
             let (peer, local) = (name, "@".to_owned());
             Ok((

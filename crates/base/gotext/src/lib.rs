@@ -14,10 +14,6 @@
 //!
 //! The other functions read sizes and durations as people write them, and make text safe for terminals and shells.
 
-// This crate and `vfs` are built before all code that needs Linux.
-#[cfg(not(target_os = "linux"))]
-compile_error!("retcd builds only for Linux.");
-
 mod duration;
 mod escape;
 mod lenient;

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
+#[cfg(unix)]
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::Path;
 
@@ -39,13 +40,14 @@ pub fn read(path: &Path) -> io::Result<String> {
 /// The file cannot be read, or is too large.
 pub fn read_bytes(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
-    let Some(pipe) = file.metadata().ok().filter(|metadata| metadata.file_type().is_fifo()) else {
-        return read_limited(file, bytes_max);
+    let pipe = cfg_select! {
+        unix => file.metadata().ok().filter(|it| it.file_type().is_fifo()).map(|it| (it.dev(), it.ino())),
+        _ => None,
     };
+    let Some(pipe) = pipe else { return read_limited(file, bytes_max) };
     // Under the lock, so that two readers do not each get a part.
     let mut pipes = PIPES.lock();
-    let (bytes, last) =
-        (read_limited(file, bytes_max)?, pipes.entry((pipe.dev(), pipe.ino())).or_default());
+    let (bytes, last) = (read_limited(file, bytes_max)?, pipes.entry(pipe).or_default());
     if !bytes.is_empty() {
         *last = bytes;
     }

@@ -21,21 +21,21 @@
 //! after the other, and waits for the answers about both families before it connects.
 
 mod connect;
-#[cfg(feature = "dns")]
+#[cfg(all(feature = "dns", target_os = "linux"))]
 mod dns;
-#[cfg(feature = "dns")]
+#[cfg(all(feature = "dns", target_os = "linux"))]
 mod exchange;
-#[cfg(feature = "dns")]
+#[cfg(all(feature = "dns", target_os = "linux"))]
 mod hosts;
 mod lookup;
-#[cfg(feature = "dns")]
+#[cfg(all(feature = "dns", target_os = "linux"))]
 mod network;
 mod proxy;
-#[cfg_attr(not(feature = "dns"), path = "libc_resolver.rs")]
+#[cfg_attr(not(all(feature = "dns", target_os = "linux")), path = "libc_resolver.rs")]
 mod resolver;
 pub mod socket;
 #[cfg(test)]
-#[cfg(feature = "dns")]
+#[cfg(all(feature = "dns", target_os = "linux"))]
 mod tests;
 mod timeouts;
 
@@ -45,6 +45,6 @@ pub use proxy::{
     Protocol, Proxies, ProxyFailure, Route, Target, Unreachable, basic_authorization,
     on_proxy_warning, request_tunnel,
 };
-#[cfg(feature = "dns")]
+#[cfg(all(feature = "dns", target_os = "linux"))]
 pub use resolver::resolve_blocking;
 pub use timeouts::Timeouts;

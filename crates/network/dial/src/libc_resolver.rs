@@ -1,4 +1,5 @@
-//! Takes the place of `resolver` without the feature `dns`: the C library resolves host names, on tokio's blocking threads.
+//! Takes the place of `resolver` without the feature `dns`, and on macOS and Windows, where `/etc/resolv.conf` does not have the
+//! system's rules. The C library resolves host names, on tokio's blocking threads.
 
 use std::net::IpAddr;
 
@@ -28,5 +29,5 @@ impl Resolver {
 }
 
 fn needs_dns(name: &str) -> LookupError {
-    LookupError::new(name, Reason::Other("this build lacks the Cargo feature dns".to_owned()))
+    LookupError::new(name, Reason::Other("this needs Linux and the Cargo feature dns".to_owned()))
 }

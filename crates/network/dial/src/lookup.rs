@@ -27,7 +27,7 @@ pub(crate) enum Reason {
     #[error("i/o timeout")]
     TimedOut,
     #[error("server misbehaving")]
-    #[cfg(feature = "dns")]
+    #[cfg(all(feature = "dns", target_os = "linux"))]
     ServerMisbehaving,
     #[error("{0}")]
     Other(String),

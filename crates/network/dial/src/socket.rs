@@ -1,10 +1,8 @@
 //! Options for all TCP connections, accepted and dialled: between clients, members and the proxy.
 
-use std::io;
-use std::os::fd::AsFd;
 use std::time::Duration;
 
-use rustix::net::sockopt;
+use socket2::{SockRef, TcpKeepalive};
 
 /// Idle time before TCP keep-alive probes the other side, and the interval between probes. The same for all connections, as in
 /// etcd.
@@ -12,23 +10,18 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// Disables Nagle's algorithm and enables keep-alive. Errors are ignored, because the connection works without these options
 /// too.
-pub fn set_up(socket: impl AsFd) {
-    // The connection may already be closed; the first read reports that.
-    let _ = try_set_up(socket.as_fd());
-}
-
-fn try_set_up(socket: impl AsFd + Copy) -> io::Result<()> {
-    // Messages and responses are small, and waiting to fill a packet costs a round trip.
-    sockopt::set_tcp_nodelay(socket, true)?;
-    sockopt::set_socket_keepalive(socket, true)?;
-    sockopt::set_tcp_keepidle(socket, KEEPALIVE)?;
-    sockopt::set_tcp_keepintvl(socket, KEEPALIVE)?;
-    Ok(())
+pub fn set_up<'s>(socket: impl Into<SockRef<'s>>) {
+    let socket = socket.into();
+    let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+    // Messages are small, and waiting to fill a packet costs a round trip. If the connection is closed, the first read reports that.
+    let _ = socket.set_tcp_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&keepalive));
 }
 
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};
+
+    use rustix::net::sockopt;
 
     use super::*;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dial::{Protocol, Route, Target, Unreachable, socket};
 use tls::{Connector, Socket, Stream};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::{Forwarding, Probe, Proxy};
@@ -155,8 +155,7 @@ impl Dialler {
 
     async fn open_unix(&self, path: &Path, server: Server<'_>) -> Result<Stream, DialError> {
         let failed = |source| DialError::Unix { path: path.to_owned(), source };
-        let stream = UnixStream::connect(path).await.map_err(failed)?;
-        self.secure(stream.into(), server).await
+        self.secure(Socket::connect_unix(path).await.map_err(failed)?, server).await
     }
 
     /// Performs the TLS handshake if the server uses TLS.

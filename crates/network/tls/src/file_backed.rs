@@ -3,7 +3,10 @@
 //! Operators and their tools replace files while the member runs. Whenever the value is requested, the files'
 //! metadata is checked. If it has changed, the files are read again. While they are unusable, the last good value stays in use.
 
+#[cfg(unix)]
 use std::os::unix::fs::MetadataExt as _;
+#[cfg(windows)]
+use std::os::windows::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -97,7 +100,10 @@ fn stamp(path: &Path) -> Result<Stamp, Error> {
     let metadata = std::fs::metadata(path).map_err(|source| Error::file(path, source))?;
     // A pipe, as in `--cert <(command)`, can be read only once.
     Ok(if metadata.is_file() {
-        (metadata.ino(), metadata.size(), metadata.ctime(), metadata.ctime_nsec())
+        cfg_select! {
+            unix => (metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec()),
+            _ => (metadata.last_write_time(), metadata.len(), 0, 0),
+        }
     } else {
         Stamp::default()
     })

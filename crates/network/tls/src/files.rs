@@ -11,7 +11,7 @@ use crate::pair::LoadedPair;
 use crate::rules::Rules;
 use crate::verify::{Trusted, Verifier};
 use crate::x509::Purpose;
-use crate::{Certificate, Error, Pair, Pem, Settings, Validity, fingerprint, generated, pem};
+use crate::{Certificate, Error, Pair, Pem, Settings, Validity, fingerprint, pem};
 
 /// The setting that names a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,10 +78,10 @@ impl Files {
             Purpose::Server => (settings.client_pair.clone(), !settings.skip_server_check),
             Purpose::Client => (None, settings.asks_for_certificates()),
         };
-        let kind = if settings.pair.as_ref().is_some_and(generated::is_owned) {
-            FileKind::Generated
-        } else {
-            FileKind::Pair
+        let kind = match &settings.pair {
+            #[cfg(unix)]
+            Some(pair) if crate::generated::is_owned(pair) => FileKind::Generated,
+            Some(_) | None => FileKind::Pair,
         };
         let pair = client_pair
             .map(|pair| (FileKind::ClientPair, pair))
@@ -191,7 +191,10 @@ impl Files {
         let Some((kind, pair)) = &self.pair else { return Ok(None) };
         let loaded = pair.get()?;
         match self.settings.pair.as_ref().filter(|_| *kind == FileKind::Generated) {
-            Some(files) if generated::renew_if_due(files, &loaded.chain[0]) => pair.get().map(Some),
+            #[cfg(unix)]
+            Some(files) if crate::generated::renew_if_due(files, &loaded.chain[0]) => {
+                pair.get().map(Some)
+            }
             Some(_) | None => Ok(Some(loaded)),
         }
     }

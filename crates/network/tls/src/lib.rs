@@ -34,11 +34,13 @@ mod files;
 mod fingerprint;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
+#[cfg(unix)]
 mod generated;
 mod go_errors;
 mod origin;
 mod pair;
 pub mod pem;
+#[cfg(unix)]
 mod reader;
 mod refused;
 mod rules;
@@ -61,9 +63,11 @@ pub use ciphers::{Ciphers, Version, Versions};
 pub use connector::Connector;
 pub use files::{FileKind, FileStatus, InUse};
 pub use fingerprint::fingerprint;
+#[cfg(unix)]
 pub use generated::{Generated, generate};
 pub use go_errors::RemoteAlert;
 pub use pem::{ENCRYPTED_KEY, is_encrypted_key, public_key};
+#[cfg(unix)]
 pub use reader::Reader;
 pub use refused::Refused;
 pub use rules::shared_ca;

@@ -2,11 +2,12 @@
 
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 
 /// A connected socket.
 #[derive(Debug)]
@@ -14,7 +15,8 @@ pub enum Socket {
     /// A TCP connection.
     Tcp(TcpStream),
     /// A Unix socket.
-    Unix(UnixStream),
+    #[cfg(unix)]
+    Unix(tokio::net::UnixStream),
 }
 
 /// Returns an IPv4 address as such. A listener for both families gets the addresses of IPv4 clients as IPv6 addresses
@@ -29,11 +31,23 @@ pub fn unmapped(address: SocketAddr) -> SocketAddr {
 }
 
 impl Socket {
+    /// Connects to a Unix socket.
+    ///
+    /// # Errors
+    /// Those of `connect(2)`. On Windows, it always fails.
+    pub async fn connect_unix(path: &Path) -> io::Result<Self> {
+        cfg_select! {
+            unix => tokio::net::UnixStream::connect(path).await.map(Self::Unix),
+            _ => Err(io::Error::other(format!("{} needs a system with Unix sockets", path.display()))),
+        }
+    }
+
     /// Returns the TCP connection; `None` for a Unix socket.
     #[must_use]
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Self::Tcp(socket) => Some(socket),
+            #[cfg(unix)]
             Self::Unix(_) => None,
         }
     }
@@ -54,6 +68,7 @@ impl Socket {
     pub(crate) async fn readable(&self) -> io::Result<()> {
         match self {
             Self::Tcp(socket) => socket.readable().await,
+            #[cfg(unix)]
             Self::Unix(socket) => socket.readable().await,
         }
     }
@@ -73,10 +88,7 @@ impl Socket {
 
     /// Returns the remote address, to compare it with the names in a certificate; `None` for a Unix socket.
     pub(crate) fn origin(&self) -> io::Result<Option<IpAddr>> {
-        match self {
-            Self::Tcp(socket) => Ok(Some(unmapped(socket.peer_addr()?).ip())),
-            Self::Unix(_) => Ok(None),
-        }
+        self.tcp().map(|socket| Ok(unmapped(socket.peer_addr()?).ip())).transpose()
     }
 }
 
@@ -86,8 +98,9 @@ impl From<TcpStream> for Socket {
     }
 }
 
-impl From<UnixStream> for Socket {
-    fn from(socket: UnixStream) -> Self {
+#[cfg(unix)]
+impl From<tokio::net::UnixStream> for Socket {
+    fn from(socket: tokio::net::UnixStream) -> Self {
         Self::Unix(socket)
     }
 }
@@ -97,6 +110,7 @@ macro_rules! inner {
     ($self:expr, $socket:ident => $call:expr) => {
         match $self.get_mut() {
             Socket::Tcp($socket) => $call,
+            #[cfg(unix)]
             Socket::Unix($socket) => $call,
         }
     };

@@ -11,12 +11,21 @@
 //!
 //! This crate is separate from `testkit` so that the tests of a small crate need not compile gRPC.
 
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, reason = "only the client's unit tests run there")
+)]
+
+#[cfg(target_os = "linux")]
 mod child;
 mod count;
+#[cfg(target_os = "linux")]
 mod port;
 mod prerequisite;
+#[cfg(target_os = "linux")]
 mod process;
 mod reference;
+#[cfg(target_os = "linux")]
 mod socket;
 
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -24,12 +33,16 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+#[cfg(target_os = "linux")]
 pub use child::{ChildExt, CommandExt, lines};
 pub use count::count;
+#[cfg(target_os = "linux")]
 pub use port::{Reservation, reserve_address, reserve_address_on};
 pub use prerequisite::{is_root, notice, root_or_skip, shared_or_skip, skip};
+#[cfg(target_os = "linux")]
 pub use process::{Process, Spawner, show_logs_on_error};
 pub use reference::check_reference_page;
+#[cfg(target_os = "linux")]
 pub use socket::{accept, connect, connect_unix};
 
 /// Returns the value of a series, such as `name{label="value"}`, in a page of Prometheus metrics.

@@ -1,9 +1,8 @@
 //! Skips tests whose prerequisite is missing: with a notice on a developer's machine, and as a failure in CI.
 
 use std::io::Write as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::{env, fs, io, thread};
+use std::{env, io, thread};
 
 /// Reports that the current test, or a part of it, is left out. `prerequisite` is `etcd`, `root`, `shared` or the name of a tool.
 ///
@@ -31,7 +30,10 @@ pub fn notice(line: &str) {
 
 /// Returns true if this process runs as root.
 pub fn is_root() -> bool {
-    fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0)
+    cfg_select! {
+        unix => rustix::process::geteuid().is_root(),
+        _ => false,
+    }
 }
 
 /// Returns true if this process runs as root, and calls [`skip`] otherwise. `action` is a verb phrase: "change a file's owner".
