@@ -161,6 +161,15 @@ step_status_page() {
 
 # Simulation
 
+# Our own atomics and wake-ups under loom. It has its own target directory, so it can run beside `build`.
+step_interleavings() {
+    export CARGO_TARGET_DIR=$CARGO_TARGET_DIR/interleavings
+    cd tests/interleavings
+    cargo fmt -- --check
+    cargo clippy --locked --all-targets -- -D warnings
+    cargo test --locked
+}
+
 step_simulation() {
     lower_priority
     simulate_clusters 500 100

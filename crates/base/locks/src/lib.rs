@@ -1,6 +1,8 @@
-//! The standard library's locks, without poisoning.
+//! The standard library's locks without poisoning, and our own [protocols of atomics](atomic).
 //!
 //! A panic ends the process, or stops an embedded member. Its other threads must then still get their locks, so that they can stop too.
+
+pub mod atomic;
 
 use std::sync::{self, PoisonError, TryLockError};
 pub use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};

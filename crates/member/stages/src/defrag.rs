@@ -105,7 +105,7 @@ impl<W> Step<W> {
         let begin = env.times();
         let (run, retired) = match self.work {
             Work::Copy(run) => run.copy(self.job, self.bytes, volumes, env, effects),
-            Work::Release(file) => {
+            Work::Release(mut file) => {
                 let is_done = file.shrink(self.bytes).unwrap_or_else(|error| {
                     // Closing the file releases the rest.
                     let error = backend::Error::from(error);

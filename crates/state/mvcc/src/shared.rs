@@ -21,16 +21,13 @@
 
 mod count;
 
-use std::{
-    collections::BTreeMap,
-    ops::ControlFlow,
-    sync::atomic::{AtomicI64, Ordering},
-};
+use std::{collections::BTreeMap, ops::ControlFlow};
 
 use backend::{
     RowReader, Value, View,
     schema::{Revision, RowKey},
 };
+use locks::atomic::Published;
 use locks::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::count::RecentCounts;
@@ -56,10 +53,10 @@ pub(crate) struct Shared {
     /// Guards the index. Held for a limited number of keys at a time.
     content: RwLock<Content>,
     /// The newest revision that readers may see. Only the writer changes it. Reading it alone needs no lock.
-    current: AtomicI64,
+    current: Published,
     /// The lowest revision that clients may read; never above `current`. Only the writer changes it. Reading it alone
     /// needs no lock.
-    compacted: AtomicI64,
+    compacted: Published,
     /// Revisions used by readers that work in several steps, with the number of these readers.
     pins: Mutex<BTreeMap<i64, usize>>,
     pub(crate) hashes: Mutex<HashCache>,
@@ -86,8 +83,8 @@ impl Shared {
             backend,
             rules,
             content: RwLock::new(Content { index, incarnation: 0 }),
-            current: AtomicI64::new(current),
-            compacted: AtomicI64::new(compacted),
+            current: Published::new(current.cast_unsigned()),
+            compacted: Published::new(compacted.cast_unsigned()),
             pins: Mutex::default(),
             hashes: Mutex::default(),
             retained: Retained::default(),
@@ -96,20 +93,20 @@ impl Shared {
     }
 
     pub(crate) fn current(&self) -> i64 {
-        // Acquire, paired with the release below: a reader that sees the revision also sees its rows and index entries.
-        self.current.load(Ordering::Acquire)
+        // A reader that sees the revision also sees its rows and index entries.
+        self.current.get().cast_signed()
     }
 
     pub(crate) fn set_current(&self, revision: i64) {
-        self.current.store(revision, Ordering::Release);
+        self.current.set(revision.cast_unsigned());
     }
 
     pub(crate) fn compacted(&self) -> i64 {
-        self.compacted.load(Ordering::Acquire)
+        self.compacted.get().cast_signed()
     }
 
     pub(crate) fn set_compacted(&self, revision: i64) {
-        self.compacted.store(revision, Ordering::Release);
+        self.compacted.set(revision.cast_unsigned());
     }
 
     pub(crate) fn content(&self) -> RwLockReadGuard<'_, Content> {

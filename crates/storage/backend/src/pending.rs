@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use locks::atomic::Published;
 use locks::{RwLock, RwLockReadGuard};
 
 use crate::row_log::RowLog;
@@ -34,7 +35,7 @@ pub(crate) struct PendingWrites {
     /// Number of entries in `row_deletes`, so that readers skip the lock when it is 0.
     row_deletes: AtomicUsize,
     /// The published [`Watermark`]: rows in the upper half, other operations in the lower.
-    published: AtomicU64,
+    published: Published,
     /// See [`PendingWrites::bytes`].
     bytes: AtomicU64,
 }
@@ -133,9 +134,7 @@ impl PendingWrites {
 
     /// Makes everything up to `watermark` visible to new views. Only the writer calls this.
     pub(crate) fn publish(&self, watermark: Watermark) {
-        // Release: pairs with `published`, so a reader of the watermark also sees the rows and operations that it counts.
-        self.published
-            .store(u64::from(watermark.rows) << 32 | u64::from(watermark.ops), Ordering::Release);
+        self.published.set(u64::from(watermark.rows) << 32 | u64::from(watermark.ops));
     }
 
     /// Adds to the size of the buffer. Only the writer calls this.
@@ -152,7 +151,7 @@ impl PendingWrites {
 
     /// The watermark that the writer published last.
     pub(crate) fn published(&self) -> Watermark {
-        let packed = self.published.load(Ordering::Acquire);
+        let packed = self.published.get();
         #[expect(clippy::cast_possible_truncation, reason = "the two halves of the word")]
         let watermark = Watermark { rows: (packed >> 32) as u32, ops: packed as u32 };
         watermark

@@ -6,8 +6,8 @@
 //! There are three locks, held briefly and never during I/O: `current` guards the current state, which readers clone; `writer` guards the
 //! state that a write transaction takes and returns; `in_use` is taken before `current`, by commits and by the scrub.
 
-use std::sync::atomic::{AtomicBool, Ordering, fence};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use locks::{Condvar, Mutex, MutexGuard};
 use vfs::{Dir, Lock, OpenMode};
@@ -133,7 +133,7 @@ pub(crate) struct Writer {
     place: u64,
     file_bytes: u64,
     /// Earlier states that readers may still use.
-    older: Vec<(TxId, Weak<Snapshot>)>,
+    older: Vec<Arc<Snapshot>>,
 }
 
 /// The new state that a commit publishes.
@@ -282,10 +282,9 @@ impl Db {
             self.return_writer(writer);
             return Err(Error::Poisoned { file: self.shared.file.path() });
         }
-        writer.older.retain(|(_, snapshot)| snapshot.strong_count() > 0);
-        // Orders the last accesses of readers that are gone before this writer overwrites their pages.
-        fence(Ordering::Acquire);
-        let readers: Vec<TxId> = writer.older.iter().map(|(tx, _)| *tx).collect();
+        // Unlike `strong_count`, this orders the accesses of readers that are gone before the writes to their pages.
+        writer.older.retain_mut(|snapshot| Arc::get_mut(snapshot).is_none());
+        let readers: Vec<TxId> = writer.older.iter().map(|snapshot| snapshot.meta.tx).collect();
         writer.allocator.release(&readers);
         let tx = self.current().meta.next_tx(writer.place);
         Ok(WriteTx::new(self.clone(), writer, tx))
@@ -490,7 +489,7 @@ impl Db {
         }
         let before = std::mem::replace(&mut *self.current(), snapshot);
         drop(in_use);
-        writer.older.push((before.meta.tx, Arc::downgrade(&before)));
+        writer.older.push(before);
         Ok(())
     }
 

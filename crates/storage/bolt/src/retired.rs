@@ -4,7 +4,6 @@
 //! on the same file system. It would also happen on the thread of whichever reader ends last.
 
 use std::sync::Arc;
-use std::sync::atomic::{Ordering, fence};
 
 use crate::snapshot::{NamedFile, View};
 use crate::{Db, Error};
@@ -34,12 +33,8 @@ impl RetiredFile {
     }
 
     /// Calls [`vfs::File::shrink_deleted`], unless the file is in use. Returns true if nothing is left to do.
-    pub fn shrink(&self, bytes: u64) -> Result<bool, Error> {
-        if self.is_in_use() {
-            return Ok(false);
-        }
-        // Orders the last accesses of the readers before the truncation.
-        fence(Ordering::Acquire);
-        self.file.io("truncate", self.file.file.shrink_deleted(bytes))
+    pub fn shrink(&mut self, bytes: u64) -> Result<bool, Error> {
+        let Some(file) = Arc::get_mut(&mut self.file) else { return Ok(false) };
+        file.io("truncate", file.file.shrink_deleted(bytes))
     }
 }

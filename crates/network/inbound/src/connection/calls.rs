@@ -5,11 +5,11 @@
 //! Within [`direct::respond_directly`], the waking thread polls them instead.
 //! A late wake-up of an earlier call polls the present one once in vain.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Wake, Waker};
 
 use locks::Mutex;
+use locks::atomic::WakeFlag;
 
 use super::direct::{self, Lender};
 
@@ -98,7 +98,7 @@ impl Wakeups {
 struct SlotWaker {
     slot: usize,
     /// Whether the slot is in the list.
-    is_listed: AtomicBool,
+    is_listed: WakeFlag,
     wakeups: Arc<Wakeups>,
 }
 
@@ -108,7 +108,7 @@ impl Wake for SlotWaker {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.is_listed.swap(true, Ordering::AcqRel) {
+        if self.is_listed.raise() {
             self.wakeups.add(|woken| woken.slots.push(self.slot));
         }
     }
@@ -123,14 +123,14 @@ pub(super) struct Signal {
 
 impl Signal {
     pub(super) fn new(slot: usize, wakeups: &Arc<Wakeups>) -> Self {
-        let is_listed = AtomicBool::new(false);
+        let is_listed = WakeFlag::default();
         let slot = Arc::new(SlotWaker { slot, is_listed, wakeups: Arc::clone(wakeups) });
         Self { waker: Waker::from(Arc::clone(&slot)), slot }
     }
 
     /// Returns the waker for a poll. Wake-ups from here on lead to another poll.
     pub(super) fn for_poll(&self) -> &Waker {
-        self.slot.is_listed.store(false, Ordering::Release);
+        self.slot.is_listed.lower();
         &self.waker
     }
 }

@@ -42,10 +42,10 @@ mod simple;
 mod tokens;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use auth::{Effect, Snapshot};
+use locks::atomic::Published;
 use locks::{Mutex, RwLock};
 use raft::LogIndex;
 use tokio::time::Duration;
@@ -63,7 +63,7 @@ use crate::pipeline::raft_status::RaftStatus;
 pub(crate) struct Access {
     /// The auth revision of `rights`; 0 while authentication is off. Kept beside `rights`, so that requests cost next to
     /// nothing while it is off.
-    revision: AtomicU64,
+    revision: Published,
     /// The lock is held only to copy or replace the pointer.
     rights: RwLock<Arc<Snapshot>>,
     /// Replaced by a reload. The lock is held only to copy or replace the pointer.
@@ -89,7 +89,7 @@ impl Access {
         token_timeout: Duration,
     ) -> Self {
         Self {
-            revision: AtomicU64::new(revision_in_force(rights)),
+            revision: Published::new(revision_in_force(rights)),
             rights: RwLock::new(Arc::clone(rights)),
             tokens: RwLock::new(Arc::new(tokens)),
             last_operator: Mutex::default(),
@@ -116,9 +116,7 @@ impl Access {
 
     /// Returns a number that changes with every change of permissions: the auth revision, or 0 while authentication is off.
     pub(crate) fn revision_in_force(&self) -> u64 {
-        // Relaxed is enough: a client that knows that authentication is on has heard so from the apply stage, and that
-        // synchronises. So do the events that a watch gets from there.
-        self.revision.load(Ordering::Relaxed)
+        self.revision.get()
     }
 
     /// Returns the current users and permissions.
@@ -159,7 +157,7 @@ impl Access {
             let mut current = self.rights.write();
             std::mem::replace(&mut *current, rights)
         };
-        self.revision.store(revision, Ordering::Release);
+        self.revision.set(revision);
         drop(before);
     }
 

@@ -21,11 +21,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::Instant;
 
+use locks::atomic::Listeners;
 use memory::Reservation;
 use mvcc::watch::{Hub, Limits, Message, StreamId, WatchSpec};
 use mvcc::{EventBatch, StorageError};
@@ -65,8 +66,8 @@ pub(crate) struct Watching {
     /// Start of the stage's time.
     epoch: Instant,
     inbox: Sender<Work>,
-    /// Number of open streams. While it is 0, the apply stage sends no events.
-    streams: AtomicUsize,
+    /// The open streams. While there is none, the apply stage sends no events.
+    streams: Listeners,
     /// Memory of the events in the mailbox and in the running turn. This and the next two guard no other data, so they are relaxed.
     mailbox_bytes: AtomicUsize,
     /// The last revision whose events were skipped since the stage's thread looked; 0 if there is none.
@@ -107,7 +108,7 @@ impl Watching {
             server: Arc::clone(server),
             epoch,
             inbox,
-            streams: AtomicUsize::new(0),
+            streams: Listeners::default(),
             mailbox_bytes: AtomicUsize::new(0),
             skipped: AtomicI64::new(0),
             events_bytes: AtomicUsize::new(0),
@@ -117,10 +118,8 @@ impl Watching {
 
     /// Passes on events whose rows are already visible. Only the apply stage calls this, in order of revision.
     pub(crate) fn publish(&self, events: Vec<Arc<EventBatch>>) {
-        // Pairs with the fence in `open`: either this thread sees the new stream, or the stream sees the new revision and
-        // only needs what follows.
-        fence(Ordering::SeqCst);
-        if self.streams.load(Ordering::Relaxed) == 0 {
+        // A stream that opens meanwhile sees the new revision, and only needs what follows.
+        if self.streams.is_empty() {
             return;
         }
         if events.len() <= DIRECT_BATCHES_MAX
@@ -262,8 +261,7 @@ impl Watching {
         // Up to a tenth more, different for each stream, so that they do not all send progress at the same time.
         let jitter = interval.mul_f64(0.1 * spread(self.server.pipeline.ids.next()));
         let mut state = self.lock();
-        self.streams.fetch_add(1, Ordering::Relaxed);
-        fence(Ordering::SeqCst);
+        self.streams.add();
         let revision = self.server.storage.store.current_revision();
         let id = state.stage.open_stream(revision, self.epoch.elapsed(), interval + jitter);
         state.clients.insert(id, client);
@@ -410,7 +408,7 @@ impl Drop for OpenStream {
         state.wakers.remove(&self.id);
         state.clients.remove(&self.id);
         self.watching.reserve_events(&mut state);
-        self.watching.streams.fetch_sub(1, Ordering::Relaxed);
+        self.watching.streams.remove();
     }
 }
 

@@ -3,8 +3,7 @@
 //! Each field names its writer. Only a finding about the database is elsewhere: the backend keeps it on disk with the file.
 //! Other members get the health as [`automation::MemberStatus`], and judge it with [`automation::fitness`].
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
+use locks::atomic::Published;
 use stages::SpaceStatus;
 use stages::stall::Stage;
 use tokio::sync::watch;
@@ -80,21 +79,21 @@ impl Health {
 /// A condition that requests read without a lock, and that tasks and streams can wait for.
 #[derive(Debug, Default)]
 pub(crate) struct Flag {
-    is_set: AtomicBool,
+    is_set: Published,
     changes: watch::Sender<bool>,
 }
 
 impl Flag {
     pub(crate) fn is_set(&self) -> bool {
-        self.is_set.load(Ordering::Acquire)
+        self.is_set.get() != 0
     }
 
     /// Returns whether the value has changed.
     pub(crate) fn set(&self, value: bool) -> bool {
         // Both under the channel's lock, so that a stream that is admitted is not ended at once.
         self.changes.send_if_modified(|current| {
-            *current = value;
-            self.is_set.swap(value, Ordering::Release) != value
+            self.is_set.set(value.into());
+            std::mem::replace(current, value) != value
         })
     }
 

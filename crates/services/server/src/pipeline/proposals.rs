@@ -198,8 +198,8 @@ impl Backlog {
     /// Sets the number of bytes that are applied but not committed. Only the apply stage calls this, once for each batch.
     pub(crate) fn set_uncommitted(&self, bytes: u64) {
         let was_full = self.is_full();
-        // All accesses are sequentially consistent: either a waiter sees the new number, or this thread notifies it.
-        self.uncommitted.store(bytes, Ordering::SeqCst);
+        // `Notify` orders this: either a waiter sees the new number, or it is notified.
+        self.uncommitted.store(bytes, Ordering::Relaxed);
         if was_full && !self.is_full() {
             self.has_room.notify_waiters();
         }
@@ -207,7 +207,7 @@ impl Backlog {
 
     /// Whether writes are held back.
     pub(crate) fn is_full(&self) -> bool {
-        self.uncommitted.load(Ordering::SeqCst) > self.uncommitted_max
+        self.uncommitted.load(Ordering::Relaxed) > self.uncommitted_max
     }
 
     /// Whether a write of this size can be proposed without [`Backlog::admit`].

@@ -3,23 +3,24 @@
 //! The node loop and the apply stage write it, and request handlers read it at any time. Each value is a separate atomic, so two
 //! values that a reader loads may come from different moments. For response headers and health checks that is good enough.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use locks::atomic::Published;
 use raft::{LogIndex, NodeId, Role, Term};
 use raft_driver::Status;
 use stages::Authority;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Latest status of raft. Tasks can also wait for a change of leader, or until an entry is applied.
 #[derive(Debug)]
 pub(crate) struct RaftStatus {
     term: AtomicU64,
-    leader: AtomicU64,
+    leader: Published,
     commit: AtomicU64,
-    applied: AtomicU64,
+    applied: Published,
     role: AtomicU8,
-    reads_locally: AtomicBool,
+    reads_locally: Published,
     is_learner: AtomicBool,
     /// Start of the time that `ticked_ms` and `elected_ns` count.
     epoch: Instant,
@@ -31,30 +32,28 @@ pub(crate) struct RaftStatus {
     deposed_ns: AtomicU64,
     /// Number of leader changes. Wakes the tasks that wait for one.
     leadership: watch::Sender<u64>,
-    /// The applied index. Wakes the tasks that wait for it. Only updated while there are such tasks.
-    progress: watch::Sender<u64>,
+    /// Wakes the tasks that wait for `applied`.
+    progress: Notify,
     /// The leader's authority over leases.
     authority: watch::Sender<Authority>,
 }
 
-/// Memory orderings: most values are independent of all other memory, so relaxed accesses suffice. `applied` and
-/// `reads_locally` use acquire and release, because their readers must also see the applied state.
 impl RaftStatus {
     pub(crate) fn new(applied: u64) -> Self {
         Self {
             term: AtomicU64::new(0),
-            leader: AtomicU64::new(0),
+            leader: Published::new(0),
             commit: AtomicU64::new(0),
-            applied: AtomicU64::new(applied),
+            applied: Published::new(applied),
             role: AtomicU8::new(0),
-            reads_locally: AtomicBool::new(false),
+            reads_locally: Published::new(0),
             is_learner: AtomicBool::new(false),
             epoch: Instant::now(),
             ticked_ms: AtomicU64::new(0),
             elected_ns: AtomicU64::new(0),
             deposed_ns: AtomicU64::new(0),
             leadership: watch::channel(0).0,
-            progress: watch::channel(applied).0,
+            progress: Notify::new(),
             authority: watch::Sender::default(),
         }
     }
@@ -63,16 +62,16 @@ impl RaftStatus {
     pub(crate) fn update(&self, status: &Status) {
         if status.leader == NodeId::NONE && self.leader() != NodeId::NONE {
             let deposed_ns = if status.term > self.term() { self.elapsed_ns() } else { 0 };
+            // Before `leader`, so a task that sees no leader also sees this time.
             self.deposed_ns.store(deposed_ns, Ordering::Relaxed);
-            // Pairs with the fence in `has_leader_after_election`: a task that sees no leader also sees this time.
-            fence(Ordering::Release);
         }
         self.term.store(status.term.0, Ordering::Relaxed);
         self.commit.store(status.commit.0, Ordering::Relaxed);
         self.is_learner.store(status.is_learner, Ordering::Relaxed);
         self.role.store(status.role as u8, Ordering::Relaxed);
-        self.reads_locally.store(status.reads_locally, Ordering::Release);
-        if self.leader.swap(status.leader.0, Ordering::Relaxed) != status.leader.0 {
+        self.reads_locally.set(status.reads_locally.into());
+        if self.leader() != status.leader {
+            self.leader.set(status.leader.0);
             if status.role == Role::Leader {
                 // Precise, because it is compared with the times of proposals.
                 self.elected_ns.store(self.elapsed_ns(), Ordering::Relaxed);
@@ -118,13 +117,8 @@ impl RaftStatus {
 
     /// Publishes the index up to which entries are applied and visible.
     pub(crate) fn set_applied(&self, index: LogIndex) {
-        self.applied.store(index.0, Ordering::Release);
-        // Pairs with the fence in `wait_applied`: either this thread sees the receiver, or the receiver sees the index.
-        fence(Ordering::SeqCst);
-        // `send_replace` takes a lock. Without waiting tasks, avoid that: this runs once for each batch.
-        if self.progress.receiver_count() > 0 {
-            self.progress.send_replace(index.0);
-        }
+        self.applied.set(index.0);
+        self.progress.notify_waiters();
     }
 
     pub(crate) fn term(&self) -> Term {
@@ -132,7 +126,7 @@ impl RaftStatus {
     }
 
     pub(crate) fn leader(&self) -> NodeId {
-        NodeId(self.leader.load(Ordering::Relaxed))
+        NodeId(self.leader.get())
     }
 
     /// Returns whether there is a leader. Every leadership transfer has a short election, which must fail no request. So if an
@@ -143,7 +137,6 @@ impl RaftStatus {
         if self.leader() != NodeId::NONE {
             return true;
         }
-        fence(Ordering::Acquire);
         let deposed_ns = self.deposed_ns.load(Ordering::Relaxed);
         if deposed_ns == 0 {
             return false;
@@ -160,7 +153,7 @@ impl RaftStatus {
     }
 
     pub(crate) fn applied(&self) -> LogIndex {
-        LogIndex(self.applied.load(Ordering::Acquire))
+        LogIndex(self.applied.get())
     }
 
     /// Returns when this member was last elected; `None` if it never was.
@@ -174,7 +167,7 @@ impl RaftStatus {
     }
 
     pub(crate) fn reads_locally(&self) -> bool {
-        self.reads_locally.load(Ordering::Acquire)
+        self.reads_locally.get() != 0
     }
 
     pub(crate) fn is_learner(&self) -> bool {
@@ -188,17 +181,13 @@ impl RaftStatus {
 
     /// Waits until the index is applied.
     pub(crate) async fn wait_applied(&self, index: LogIndex) {
-        if self.applied() >= index {
-            return;
+        while self.applied() < index {
+            let progress = self.progress.notified();
+            // The entry may have been applied before the subscription.
+            if self.applied() < index {
+                progress.await;
+            }
         }
-        let mut progress = self.progress.subscribe();
-        fence(Ordering::SeqCst);
-        // Check again: the entry may have been applied between the first check and the subscription.
-        if self.applied() >= index {
-            return;
-        }
-        // Fails only if the sender is dropped, but `self` owns it.
-        let _ = progress.wait_for(|applied| *applied >= index.0).await;
     }
 }
 

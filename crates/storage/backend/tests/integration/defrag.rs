@@ -111,7 +111,7 @@ fn old_file_is_truncated_in_steps_after_its_last_view() {
     let dir = RealDir::open(tmp.path()).unwrap();
     let (mut writer, reader) = half_free(&dir);
     let (view, len_bytes) = (reader.view(), tmp.path().join("db").metadata().unwrap().len());
-    let old = defragment(&mut writer);
+    let mut old = defragment(&mut writer);
     assert!(old.is_in_use() && !old.shrink(u64::MAX).unwrap());
     assert!(content(&view) == content(&reader.view()));
     drop(view);
