@@ -39,15 +39,13 @@ pub fn run(args: &[String]) -> ExitCode {
     log::install_default(log::Level::Info);
     log::build();
     tracing::info!(args = ?args, "Running: ");
-    let runtime =
-        match tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("proxy").build()
-        {
-            Ok(runtime) => runtime,
-            Err(error) => {
-                print_stderr(&format!("{error}\n"));
-                return ExitCode::from(FAILED);
-            }
-        };
+    let runtime = match crate::runtime("proxy", 0) {
+        Ok(runtime) => runtime,
+        Err(error) => {
+            print_stderr(&format!("{error}\n"));
+            return ExitCode::from(FAILED);
+        }
+    };
     runtime.block_on(serve(&values))
 }
 

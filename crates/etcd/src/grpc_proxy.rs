@@ -39,8 +39,7 @@ pub fn run(args: &[String]) -> ExitCode {
 
 /// Runs the proxy. Returns only if it cannot start.
 fn serve(values: &Flags, mut options: Options) -> anyhow::Result<std::convert::Infallible> {
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("proxy").build()?;
+    let runtime = crate::runtime("proxy", 0)?;
     runtime.block_on(async {
         let found = gateway::discover(values).await.map_err(anyhow::Error::msg)?;
         if !found.is_empty() {

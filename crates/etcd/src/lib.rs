@@ -10,3 +10,29 @@ pub mod log;
 pub mod memory;
 pub mod os_text;
 mod proxy_command;
+
+use std::io;
+use std::num::NonZero;
+
+/// Each worker keeps freed memory for itself, which `--memory-limit` does not count.
+const WORKER_THREADS_MAX: usize = 8;
+
+/// Starts the threads that serve clients. It leaves `spare_cores` to other threads, unless `TOKIO_WORKER_THREADS` sets their number.
+///
+/// # Errors
+/// The process is out of descriptors, or the variable is invalid.
+pub fn runtime(thread_name: &str, spare_cores: usize) -> io::Result<tokio::runtime::Runtime> {
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    let threads = match std::env::var("TOKIO_WORKER_THREADS").unwrap_or_default().as_str() {
+        "" => cores.saturating_sub(spare_cores).clamp(1, WORKER_THREADS_MAX),
+        text => text
+            .parse()
+            .map(NonZero::get)
+            .map_err(|_| io::Error::other("TOKIO_WORKER_THREADS must be a number above 0"))?,
+    };
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .enable_all()
+        .thread_name(thread_name)
+        .build()
+}

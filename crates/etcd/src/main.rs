@@ -200,16 +200,6 @@ fn with_causes(error: &anyhow::Error) -> String {
     })
 }
 
-/// The runtime's own variable for the number of its worker threads.
-const WORKER_THREADS: &str = "TOKIO_WORKER_THREADS";
-
-/// Returns the number of threads that serve clients. One processor is left to the node loop, which has a thread of its own: a
-/// worker too many makes the threads wake and displace each other, which costs a fifth of the processor time of a small request.
-fn worker_threads() -> usize {
-    let processors = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
-    processors.saturating_sub(1).max(1)
-}
-
 /// Runs the member until a signal or an error stops it; returns the signal.
 fn serve(
     parsed: Parsed,
@@ -246,15 +236,8 @@ fn serve(
         );
     }
     let discovery = discovery.filter(|_| !knows_members);
-    let mut builder = tokio::runtime::Builder::new_multi_thread();
-    if std::env::var_os(WORKER_THREADS).is_none() {
-        builder.worker_threads(worker_threads());
-    }
-    let runtime = builder
-        .enable_all()
-        .thread_name("rpc")
-        .build()
-        .map_err(|error| Failure::Start(error.into()))?;
+    // The node loop gets a core: one more worker would displace it, which costs a fifth of the CPU time of a small request.
+    let runtime = etcd_program::runtime("rpc", 1).map_err(|error| Failure::Start(error.into()))?;
     let ended = runtime.block_on(async {
         if is_new && discovery.is_none() && v2_proxy.is_none() && config.auto_join.is_none() {
             // This may wait for DNS. It runs on a thread that does not delay the end of the process.

@@ -93,3 +93,12 @@ fn first_log_line_of_a_proxy_names_the_build() {
         check_log_line(&etcd.lines().next().unwrap().unwrap());
     }
 }
+
+#[test]
+fn invalid_number_of_worker_threads_is_an_error() {
+    let folder = tempfile::tempdir().unwrap();
+    let output =
+        command().current_dir(&folder).env("TOKIO_WORKER_THREADS", "0").timed_output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("must be a number above 0"));
+}

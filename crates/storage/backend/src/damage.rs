@@ -79,14 +79,14 @@ impl Reader {
     /// Returns the first finding about the current database.
     #[must_use]
     pub fn damage(&self) -> Option<Damage> {
-        let state = self.shared.lock();
+        let state = self.shared.state.read();
         Some(Damage { cause: state.cause, evidence: state.tree.damage()?.to_owned() })
     }
 
     /// Returns the number of databases that were installed since the start.
     #[must_use]
     pub fn generation(&self) -> u64 {
-        self.shared.lock().generation
+        self.shared.state.read().generation
     }
 
     /// Records a finding about the database of this generation, unless that is replaced or damaged already.
@@ -127,19 +127,19 @@ impl Reader {
 
     /// Says whether no other member can have a better database. Writes, commits and compactions then go on after a wrong checksum.
     pub fn set_last_copy(&self, is_last_copy: bool) {
-        self.shared.lock().tree.set_last_copy(is_last_copy);
+        self.shared.state.read().tree.set_last_copy(is_last_copy);
     }
 
     /// Returns the value of [`Self::set_last_copy`].
     #[must_use]
     pub fn is_last_copy(&self) -> bool {
-        self.shared.lock().tree.is_last_copy()
+        self.shared.state.read().tree.is_last_copy()
     }
 
     /// Returns whether the writer has read a damaged page of the last copy since the last call.
     #[must_use]
     pub fn take_damaged_read(&self) -> bool {
-        self.shared.lock().tree.take_damaged_read()
+        self.shared.state.read().tree.take_damaged_read()
     }
 
     /// Makes the next read of each page verify its checksum. Call it at least once a second.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use locks::{Mutex, MutexGuard};
+use locks::{RwLock, RwLockWriteGuard};
 use vfs::Dir;
 
 use crate::pending::PendingWrites;
@@ -14,7 +14,7 @@ pub(crate) struct Shared {
     pub(crate) dir: Arc<dyn Dir>,
     pub(crate) options: Options,
     /// Held only while a few pointers are copied. The only locks taken under it are those of a buffer's maps.
-    state: Mutex<State>,
+    pub(crate) state: RwLock<State>,
 }
 
 /// The current content: the rows of `tree`, changed by `committing`, then by `current`.
@@ -64,12 +64,12 @@ impl Shared {
             row_history: Arc::default(),
             poison: None,
         };
-        Self { dir, options, state: Mutex::new(state) }
+        Self { dir, options, state: RwLock::new(state) }
     }
 
-    /// Locks the state.
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+    /// Locks the state exclusively. Requests only take the shared lock.
+    pub(crate) fn lock(&self) -> RwLockWriteGuard<'_, State> {
+        self.state.write()
     }
 
     /// Records a fatal failure. The first one is kept.
@@ -78,13 +78,13 @@ impl Shared {
     }
 
     pub(crate) fn view(&self) -> View {
-        let state = self.lock();
+        let state = self.state.read();
         let committing = state.committing.clone();
         View::new(state.tree.clone(), committing, Arc::clone(&state.current))
     }
 
     pub(crate) fn check_health(&self) -> Result<(), Error> {
-        match &self.lock().poison {
+        match &self.state.read().poison {
             None => Ok(()),
             Some(cause) => Err(Error::Poisoned { cause: cause.clone() }),
         }
@@ -115,7 +115,7 @@ impl Reader {
     /// Size of the file and of its used pages, as of the last commit.
     #[must_use]
     pub fn size(&self) -> Size {
-        let stats = self.shared.lock().tree.stats();
+        let stats = self.shared.state.read().tree.stats();
         Size { total_bytes: stats.size_bytes, in_use_bytes: stats.size_in_use_bytes() }
     }
 
@@ -124,7 +124,7 @@ impl Reader {
     /// Unlike [`Size::in_use_bytes`], this leaves out pages that are kept for older views, or that the last commit has freed.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
-        live_bytes(&self.shared.lock().tree)
+        live_bytes(&self.shared.state.read().tree)
     }
 
     /// Fails once a commit, or the last step of a defragmentation, has failed. The member must then stop: applied
@@ -139,7 +139,7 @@ impl Reader {
     /// far more than the file.
     #[must_use]
     pub fn size_when_committed(&self) -> u64 {
-        let state = self.shared.lock();
+        let state = self.shared.state.read();
         let stats = state.tree.stats();
         stats.size_bytes.max(stats.size_in_use_bytes() + state.uncommitted_bytes())
     }

@@ -230,13 +230,13 @@ impl Writer {
     /// Like [`Writer::pending_bytes`], plus the bytes that a running commit is writing.
     #[must_use]
     pub fn uncommitted_bytes(&self) -> u64 {
-        self.shared.lock().uncommitted_bytes()
+        self.shared.state.read().uncommitted_bytes()
     }
 
     /// Whether a commit or a defragmentation has been taken and not finished.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.shared.lock().is_busy
+        self.shared.state.read().is_busy
     }
 
     /// Takes everything written so far, and the current consistent index, as a job to be run with [`CommitJob::run`] on

@@ -13,7 +13,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use locks::{Mutex, MutexGuard};
+use locks::{Mutex, RwLock};
 use raft::LogIndex;
 use rand::RngExt as _;
 
@@ -34,8 +34,8 @@ const TOKENS_MAX: usize = 250_000;
 pub(crate) struct SimpleTokens {
     ttl: Duration,
     limit: usize,
-    /// The lock is held for one operation.
-    state: Mutex<State>,
+    /// Requests share this lock, and take only that of their own token.
+    state: RwLock<State>,
 }
 
 struct State {
@@ -50,7 +50,7 @@ impl State {
     fn sweep(&mut self, now: Instant) {
         if now.saturating_duration_since(self.swept_at) >= SWEEP_EVERY {
             self.swept_at = now;
-            self.by_token.retain(|_, holder| holder.ends_at >= now);
+            self.by_token.retain(|_, holder| *holder.ends_at.lock() >= now);
         }
     }
 
@@ -59,7 +59,7 @@ impl State {
     fn evict(&mut self) -> Option<Arc<str>> {
         let mut by_user: HashMap<&Arc<str>, Vec<Instant>> = HashMap::new();
         for holder in self.by_token.values() {
-            by_user.entry(&holder.user).or_default().push(holder.ends_at);
+            by_user.entry(&holder.user).or_default().push(*holder.ends_at.lock());
         }
         let (top_user, most) = by_user.iter().max_by_key(|(_, ends)| ends.len())?;
         let (top_user, most) = (Arc::clone(top_user), most.len());
@@ -73,7 +73,7 @@ impl State {
             .collect();
         let before = self.by_token.len();
         self.by_token.retain(|_, holder| {
-            medians.get(&holder.user).is_none_or(|median| holder.ends_at > *median)
+            medians.get(&holder.user).is_none_or(|median| *holder.ends_at.lock() > *median)
         });
         self.evicted += (before - self.by_token.len()) as u64;
         Some(top_user)
@@ -90,7 +90,7 @@ pub(crate) struct TokenCounts {
 
 struct Holder {
     user: Arc<str>,
-    ends_at: Instant,
+    ends_at: Mutex<Instant>,
 }
 
 impl fmt::Debug for SimpleTokens {
@@ -104,11 +104,7 @@ impl SimpleTokens {
     pub(super) fn new(ttl: Duration) -> Self {
         let ttl = if ttl.is_zero() { TTL_DEFAULT } else { ttl };
         let state = State { by_token: HashMap::new(), swept_at: Instant::now(), evicted: 0 };
-        Self { ttl, limit: TOKENS_MAX, state: Mutex::new(state) }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        Self { ttl, limit: TOKENS_MAX, state: RwLock::new(state) }
     }
 
     /// Returns the token for the login at this index. It contains the index before that: the one that etcd has applied when
@@ -130,10 +126,10 @@ impl SimpleTokens {
         if prefix.is_empty() {
             return;
         }
-        let mut state = self.lock();
+        let mut state = self.state.write();
         state.sweep(now);
         let top_user = if state.by_token.len() >= self.limit { state.evict() } else { None };
-        let holder = Holder { user: user.into(), ends_at: now + self.ttl };
+        let holder = Holder { user: user.into(), ends_at: Mutex::new(now + self.ttl) };
         state.by_token.insert(Self::text(prefix, index.0), holder);
         drop(state);
         if let Some(top_user) = top_user {
@@ -146,29 +142,32 @@ impl SimpleTokens {
     }
 
     pub(super) fn counts(&self, now: Instant) -> TokenCounts {
-        let mut state = self.lock();
+        let mut state = self.state.write();
         state.sweep(now);
         TokenCounts { valid: state.by_token.len(), evicted: state.evicted }
     }
 
     /// Returns the token's user, and restarts the token's lifetime.
     pub(super) fn user_of(&self, token: &str, now: Instant) -> Option<Arc<str>> {
-        let mut state = self.lock();
-        let holder = state.by_token.get_mut(token)?;
-        if holder.ends_at < now {
-            state.by_token.remove(token);
+        let state = self.state.read();
+        let holder = state.by_token.get(token)?;
+        let mut ends_at = holder.ends_at.lock();
+        if *ends_at < now {
+            drop(ends_at);
+            drop(state);
+            self.state.write().by_token.remove(token);
             return None;
         }
-        holder.ends_at = now + self.ttl;
+        *ends_at = now + self.ttl;
         Some(Arc::clone(&holder.user))
     }
 
     pub(super) fn void_user(&self, user: &str) {
-        self.lock().by_token.retain(|_, holder| *holder.user != *user);
+        self.state.write().by_token.retain(|_, holder| *holder.user != *user);
     }
 
     pub(super) fn void_all(&self) {
-        self.lock().by_token.clear();
+        self.state.write().by_token.clear();
     }
 }
 
@@ -220,7 +219,7 @@ mod tests {
         let (tokens, start) = (SimpleTokens::new(TTL), Instant::now());
         tokens.remember("u1", "a", LogIndex(1), start);
         tokens.remember("u1", "b", LogIndex(2), after(start, 5));
-        assert_eq!(tokens.lock().by_token.len(), 1);
+        assert_eq!(tokens.state.write().by_token.len(), 1);
         assert_eq!(tokens.counts(after(start, 9)), TokenCounts { valid: 0, evicted: 0 });
     }
 

@@ -6,14 +6,13 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use locks::Mutex;
 use machine::Version;
 use metrics::{Buckets, Counter, Histogram, MILLISECOND};
 use tonic::body::Body;
@@ -103,8 +102,8 @@ pub(crate) struct Method {
 pub(crate) struct Calls {
     /// Methods by path.
     methods: HashMap<String, Arc<Method>>,
-    /// Numbers of unary and of streaming calls, by client version. Locked to count a call; the list is short.
-    clients: Mutex<Vec<(String, [u64; 2])>>,
+    /// Numbers of unary and of streaming calls, by client version. The first is [`UNKNOWN_VERSION`].
+    clients: [(OnceLock<String>, [Counter; 2]); VERSIONS_MAX],
     pub(crate) bytes: Arc<MessageBytes>,
     /// Duration of `Maintenance/Hash`.
     pub(crate) hash: Arc<Histogram>,
@@ -127,7 +126,7 @@ impl Calls {
         let hashing = Buckets::Doubling { first: 10 * MILLISECOND, count: 15 };
         let mut calls = Self {
             methods: HashMap::new(),
-            clients: Mutex::new(vec![(UNKNOWN_VERSION.to_owned(), [0; 2])]),
+            clients: std::array::from_fn(|_| Default::default()),
             bytes,
             hash: Arc::new(Histogram::of_seconds(hashing)),
             hash_kv: Arc::new(Histogram::of_seconds(hashing)),
@@ -139,6 +138,7 @@ impl Calls {
             failed_range: Arc::new(Histogram::of_seconds(RANGE_BUCKETS)),
             times_ranges: version.times_ranges(),
         };
+        calls.clients[0].0 = UNKNOWN_VERSION.to_owned().into();
         for (service, name, kind) in served(version) {
             calls.add(version, service, name, kind, is_extensive);
         }
@@ -195,7 +195,9 @@ impl Calls {
 
     /// Returns the client versions with their numbers of unary and of streaming calls, sorted.
     pub(crate) fn clients(&self) -> Vec<(String, [u64; 2])> {
-        let mut clients = self.clients.lock().clone();
+        let mut clients = Vec::from_iter(self.clients.iter().filter_map(|(version, counts)| {
+            Some((version.get()?.clone(), counts.each_ref().map(Counter::get)))
+        }));
         clients.sort_unstable();
         clients
     }
@@ -219,19 +221,9 @@ impl Calls {
             .and_then(|value| std::str::from_utf8(value.as_bytes()).ok())
             .filter(|version| !version.is_empty() && version.len() <= VERSION_BYTES_MAX)
             .unwrap_or(UNKNOWN_VERSION);
-        let mut clients = self.clients.lock();
-        let known = clients.iter().position(|(known, _)| known == version);
-        let place = match known {
-            Some(place) => place,
-            None if clients.len() < VERSIONS_MAX => {
-                clients.push((version.to_owned(), [0; 2]));
-                clients.len() - 1
-            }
-            None => 0,
-        };
-        if let Some((_, counts)) = clients.get_mut(place) {
-            counts[usize::from(is_stream)] += 1;
-        }
+        let own =
+            self.clients.iter().find(|(name, _)| name.get_or_init(|| version.into()) == version);
+        own.unwrap_or(&self.clients[0]).1[usize::from(is_stream)].count();
     }
 }
 
