@@ -25,6 +25,7 @@ usage: cargo xtask <task>
   dist [--target TRIPLE] [--programs FOLDER | --pgo FILE]
                       build the packages that users install, in target/packages; with --programs: from existing binaries
                       instead of an optimised build, and compressed less; with --pgo: with profile-guided optimisation
+  image-index         join the images that dist has built for amd64 and arm64
   layers              check the dependencies between crates, and between the modules of the server
   pgo                 record a PGO profile of etcd under load, in target/etcd.profdata
   tidy                check duplicate versions of dependencies, and our manifests, doc comments, links and release names
@@ -49,6 +50,7 @@ fn run(arguments: &[&str]) -> Result<()> {
         ["codegen"] => codegen::run(&root, codegen::Mode::Write),
         ["codegen", "--check"] => codegen::run(&root, codegen::Mode::Check),
         ["dist", flags @ ..] => dist::run(&root, flags).map(|folder| print_path(&folder)),
+        ["image-index"] => dist::index(&root).map(|file| print_path(&file)),
         ["layers"] => layers::run(&root),
         ["pgo"] => dist::pgo(&root).map(|file| print_path(&file)),
         ["tidy"] => tidy::run(&root),

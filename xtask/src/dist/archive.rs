@@ -16,7 +16,7 @@ pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
     for program in PROGRAMS {
         tools::copy(&content.program(program), &folder.join(program))?;
         if *program != "etcd" {
-            let text = format!("# {program}\n\n```text\n{}```\n", content.help(program));
+            let text = format!("# {program}\n\n```text\n{}```\n", content.help(program)?);
             tools::put(&folder.join(format!("README-{program}.md")), text)?;
         }
     }

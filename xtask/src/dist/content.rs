@@ -1,6 +1,5 @@
 //! The content that all packages share: programs without debugging symbols, and the texts about them.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -22,8 +21,8 @@ pub(super) const ENTRYPOINT: &str = "entrypoint";
 pub(super) struct Content {
     /// The folder with the stripped programs.
     programs: PathBuf,
-    /// The help text of each program; empty if the programs do not run on this machine.
-    help: BTreeMap<&'static str, String>,
+    /// Runs programs of another architecture.
+    emulator: Option<String>,
     /// The bill of materials, in JSON.
     pub(super) bill: String,
     /// The licences of all crates in the programs, and of glibc. Most of them require that their text comes with the program.
@@ -55,23 +54,12 @@ impl Content {
                 "these programs need a C library like this system's: they do not run in the image alone"
             );
         }
-        let help = match std::env::consts::ARCH == release.architecture.rust {
-            true => PROGRAMS
-                .iter()
-                .map(|&program| Ok((program, help_of(&programs.join(program))?)))
-                .collect::<Result<_>>()?,
-            false => {
-                eprintln!(
-                    "programs for {} do not run here: packages without their help texts",
-                    release.platform()
-                );
-                BTreeMap::new()
-            }
-        };
+        let architecture = release.architecture.rust;
         let (in_image, data) = ([PROGRAMS, &[ENTRYPOINT]].concat(), base::data()?);
         Ok(Self {
             programs,
-            help,
+            emulator: (architecture != std::env::consts::ARCH)
+                .then(|| format!("qemu-{architecture}")),
             bill: bill::write(metadata, release, PROGRAMS, glibc, &[])?,
             licences: bill::licences(root, metadata, PROGRAMS, glibc, &[])?,
             image_bill: bill::write(metadata, release, &in_image, glibc, &data)?,
@@ -84,23 +72,20 @@ impl Content {
         self.programs.join(name)
     }
 
-    /// Returns whether the programs are for this machine's architecture.
-    pub(super) fn runs_here(&self) -> bool {
-        !self.help.is_empty()
+    /// Returns a command that runs a program. Another architecture needs Debian's package `qemu-user`.
+    pub(super) fn command(&self, program: &str) -> Command {
+        let Some(emulator) = &self.emulator else { return Command::new(self.program(program)) };
+        let mut command = Command::new(emulator);
+        command.arg(self.program(program));
+        command
     }
 
-    /// Returns a program's help text.
-    pub(super) fn help(&self, program: &str) -> String {
-        let known = self.help.get(program).cloned();
-        known.unwrap_or_else(|| format!("See `{program} --help`.\n"))
+    /// Returns a program's help text. `etcd --help` prints its usage to standard error and the flags to standard output.
+    pub(super) fn help(&self, program: &str) -> Result<String> {
+        let output = tools::run(self.command(program).arg("--help"))?;
+        String::from_utf8([output.stderr, output.stdout].concat())
+            .context("a help text is not UTF-8")
     }
-}
-
-/// `etcd --help` prints its usage to standard error and the flags to standard output.
-fn help_of(program: &Path) -> Result<String> {
-    let output = tools::run(Command::new(program).arg("--help"))?;
-    let text = [output.stderr, output.stdout].concat();
-    String::from_utf8(text).context("a help text is not UTF-8")
 }
 
 /// Returns whether a program is linked dynamically: it then names its loader near its beginning.

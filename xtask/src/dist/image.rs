@@ -99,14 +99,9 @@ pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
             manifests.push(manifest);
             docker.push(json!({ "Config": path_of(&config), "RepoTags": [name], "Layers": paths }));
         }
-        let index = json!({
-            "schemaVersion": 2,
-            "mediaType": "application/vnd.oci.image.index.v1+json",
-            "manifests": manifests,
-        });
         for (name, value) in [
             ("oci-layout", json!({ "imageLayoutVersion": "1.0.0" })),
-            ("index.json", index),
+            ("index.json", index(&manifests)),
             ("manifest.json", json!(docker)),
         ] {
             tools::put(&layout.folder.join(name), value.to_string())?;
@@ -115,6 +110,11 @@ pub(super) fn build(packages: &Packages<'_>, scratch: &Path) -> Result<()> {
         tools::tar(&layout.folder, ".", &Owner::ROOT, release, &file)?;
     }
     Ok(())
+}
+
+/// Returns an image index of these descriptors.
+pub(super) fn index(manifests: &[Value]) -> Value {
+    json!({ "schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": manifests })
 }
 
 fn add_layers(packages: &Packages<'_>, layout: &Layout, scratch: &Path) -> Result<Vec<Layer>> {
@@ -186,8 +186,8 @@ struct Layer {
 }
 
 /// The folder of an OCI layout. Its files are named by their checksums.
-struct Layout {
-    folder: std::path::PathBuf,
+pub(super) struct Layout {
+    pub(super) folder: std::path::PathBuf,
 }
 
 impl Layout {
@@ -219,7 +219,7 @@ impl Layout {
     }
 
     /// Adds a document of the image. `kind` is the part of the media type that differs.
-    fn add_json(&self, kind: &str, value: &Value) -> Result<Value> {
+    pub(super) fn add_json(&self, kind: &str, value: &Value) -> Result<Value> {
         let file = self.folder.with_extension("json");
         tools::put(&file, value.to_string())?;
         self.add(&file, &format!("application/vnd.oci.image.{kind}.v1+json"))

@@ -37,7 +37,7 @@ pub(super) struct Architecture {
     pub(super) go: &'static str,
 }
 
-const ARCHITECTURES: &[Architecture] =
+pub(super) const ARCHITECTURES: &[Architecture] =
     &[Architecture { rust: "x86_64", go: "amd64" }, Architecture { rust: "aarch64", go: "arm64" }];
 
 impl Release {

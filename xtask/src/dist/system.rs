@@ -1,7 +1,6 @@
 //! The files that packages for a distribution install: programs, unit, alert rules, the manual, man pages, completions.
 
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::Result;
 
@@ -22,7 +21,7 @@ pub(super) fn install(packages: &Packages<'_>, folder: &Path) -> Result<()> {
     for program in PROGRAMS {
         tools::copy(&content.program(program), &folder.join("usr/bin").join(program))?;
         let page = packages.template(&format!("man/{program}.1"))?;
-        let page = page.replace("@HELP@", &as_manual(&content.help(program)));
+        let page = page.replace("@HELP@", &as_manual(&content.help(program)?));
         tools::put(&folder.join(format!("usr/share/man/man1/{program}.1")), page)?;
     }
     let unit = "usr/lib/systemd/system/etcd.service";
@@ -37,17 +36,14 @@ pub(super) fn install(packages: &Packages<'_>, folder: &Path) -> Result<()> {
     tools::copy(&root.join("LICENSE"), &texts.join("copyright"))?;
     tools::put(&texts.join("LICENSES-third-party.txt"), &content.licences)?;
     tools::put(&texts.join("bill-of-materials.cdx.json"), &content.bill)?;
-    if content.runs_here() {
-        install_completions(packages, folder)?;
-    }
-    Ok(())
+    install_completions(packages, folder)
 }
 
 /// Writes the completions of the tools.
 fn install_completions(packages: &Packages<'_>, folder: &Path) -> Result<()> {
     for program in ["etcdctl", "etcdutl"] {
         for (shell, places) in COMPLETIONS {
-            let mut command = Command::new(packages.content.program(program));
+            let mut command = packages.content.command(program);
             let output = tools::run(command.args(["completion", shell]))?;
             for place in *places {
                 tools::put(&folder.join(place.replace('@', program)), &output.stdout)?;
