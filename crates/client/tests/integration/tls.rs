@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use retcd_client::{Client, ConnectionEvent, Options};
+use testenv::pki::{self, Issuer};
 use tls::{Acceptor, Pair, Settings};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixListener};
@@ -13,28 +13,16 @@ use tokio::sync::mpsc;
 /// An empty SETTINGS frame, with which every server begins.
 const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 
-type Authority = CertifiedIssuer<'static, KeyPair>;
-
-fn authority(folder: &Path, name: &str) -> Authority {
-    let mut params = CertificateParams::new(Vec::new()).unwrap();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.distinguished_name.push(DnType::CommonName, name);
-    let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-    std::fs::write(folder.join(format!("{name}.pem")), issuer.pem()).unwrap();
-    issuer
+fn authority(folder: &Path, name: &str) -> Issuer {
+    pki::ca(pki::params(name, &[]), &folder.join(format!("{name}.pem")))
 }
 
 /// Signs a certificate for a host, which expires at the start of a year.
-fn sign(issuer: &Authority, folder: &Path, host: &str, until_year: i32) -> Pair {
-    let mut params = CertificateParams::new(vec![host.to_owned()]).unwrap();
+fn sign(issuer: &Issuer, folder: &Path, host: &str, until_year: i32) -> Pair {
+    let mut params = pki::params("server", &[host]);
     params.not_after = rcgen::date_time_ymd(until_year, 1, 1);
-    let key = KeyPair::generate().unwrap();
-    let certificate = params.signed_by(&key, issuer).unwrap();
-    let file = |end: &str| folder.join(format!("{host}-{until_year}{end}"));
-    let pair = Pair { certificate: file(".pem"), key: file("-key.pem") };
-    std::fs::write(&pair.certificate, certificate.pem()).unwrap();
-    std::fs::write(&pair.key, key.serialize_pem()).unwrap();
-    pair
+    let [certificate, key] = pki::sign(issuer, &params, folder, &format!("{host}-{until_year}"));
+    Pair { certificate, key }
 }
 
 /// Accepts connections one after the other, and greets those with a valid certificate.

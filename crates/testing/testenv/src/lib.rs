@@ -19,6 +19,8 @@
 #[cfg(target_os = "linux")]
 mod child;
 mod count;
+#[cfg(feature = "pki")]
+pub mod pki;
 #[cfg(target_os = "linux")]
 mod port;
 mod prerequisite;

@@ -3,13 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
-    IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
-};
+use rcgen::SerialNumber;
+use testenv::pki::{self, Issuer};
 use tls::{Pair, Settings};
-
-type Issuer = CertifiedIssuer<'static, KeyPair>;
 
 /// A CA and its certificates, as files.
 pub(crate) struct Pki {
@@ -32,39 +28,20 @@ pub(crate) struct Pki {
 
 impl Pki {
     pub(crate) fn new(dir: &Path, side: &'static str) -> Self {
-        let issuer = new_issuer(side);
         let local =
             |issuer: &Issuer, kind: &str| sign_local(issuer, dir, &format!("{kind}-{side}"));
         let (ca, crl) = (dir.join(format!("{side}-ca.pem")), dir.join(format!("{side}.crl")));
-        fs::write(&ca, issuer.pem()).unwrap();
-        let date = rcgen::date_time_ymd(2024, 1, 1);
-        let list = CertificateRevocationListParams {
-            this_update: date,
-            next_update: rcgen::date_time_ymd(2044, 1, 1),
-            crl_number: SerialNumber::from(1),
-            issuing_distribution_point: None,
-            revoked_certs: vec![RevokedCertParams {
-                serial_number: serial(&format!("unwanted-{side}")),
-                revocation_time: date,
-                reason_code: None,
-                invalidity_date: None,
-            }],
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
-        fs::write(&crl, list.signed_by(&issuer).unwrap().der()).unwrap();
+        let issuer = pki::ca(pki::params(side, &[]), &ca);
+        let foreign = pki::ca(pki::params("foreign", &[]), &dir.join("foreign-ca.pem"));
+        fs::write(&crl, pki::revoke(&issuer, [serial(&format!("unwanted-{side}"))]).der()).unwrap();
         Self {
             side,
             ca,
             crl,
             good: local(&issuer, "good"),
             unwanted: local(&issuer, "unwanted"),
-            elsewhere: sign(
-                &issuer,
-                dir,
-                &format!("elsewhere-{side}"),
-                vec!["127.0.0.2".to_owned()],
-            ),
-            foreign: local(&new_issuer("foreign"), "foreign"),
+            elsewhere: sign(&issuer, dir, &format!("elsewhere-{side}"), &["127.0.0.2"]),
+            foreign: local(&foreign, "foreign"),
             issuer,
             dir: dir.to_owned(),
         }
@@ -85,34 +62,17 @@ impl Pki {
     }
 }
 
-fn new_issuer(name: &str) -> Issuer {
-    let mut params = CertificateParams::new(Vec::new()).unwrap();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.distinguished_name.push(DnType::CommonName, name);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
-}
-
 fn serial(name: &str) -> SerialNumber {
     SerialNumber::from_slice(name.as_bytes())
 }
 
 fn sign_local(issuer: &Issuer, dir: &Path, name: &str) -> Pair {
-    let hosts =
-        vec![format!("{name}.test"), "127.0.0.1".to_owned(), super::member::HOST.to_owned()];
-    sign(issuer, dir, name, hosts)
+    sign(issuer, dir, name, &[&format!("{name}.test"), "127.0.0.1", super::member::HOST])
 }
 
-fn sign(issuer: &Issuer, dir: &Path, name: &str, hosts: Vec<String>) -> Pair {
-    let mut params = CertificateParams::new(hosts).unwrap();
-    params.distinguished_name.push(DnType::CommonName, name);
+fn sign(issuer: &Issuer, dir: &Path, name: &str, hosts: &[&str]) -> Pair {
+    let mut params = pki::params(name, hosts);
     params.serial_number = Some(serial(name));
-    let key = KeyPair::generate().unwrap();
-    let pair = Pair {
-        certificate: dir.join(format!("{name}.pem")),
-        key: dir.join(format!("{name}-key.pem")),
-    };
-    fs::write(&pair.certificate, params.signed_by(&key, issuer).unwrap().pem()).unwrap();
-    fs::write(&pair.key, key.serialize_pem()).unwrap();
-    pair
+    let [certificate, key] = pki::sign(issuer, &params, dir, name);
+    Pair { certificate, key }
 }

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
-    CustomExtension, DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    RevokedCertParams, SerialNumber,
+    BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, SerialNumber,
 };
+use testenv::pki;
 use tls::{Acceptor, Ciphers, Connector, Names, Pair, Settings, Versions};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,16 +29,10 @@ impl Authority {
 
     /// Creates a CA whose certificate expires at the start of `year`.
     fn until(folder: &Path, name: &str, year: i32) -> Self {
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let (mut params, folder) = (pki::params(name, &[]), folder.join(name));
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
-        let key = KeyPair::generate().unwrap();
-        let issuer = CertifiedIssuer::self_signed(params, key).unwrap();
-        let folder = folder.join(name);
         fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("ca.pem"), issuer.pem()).unwrap();
+        let issuer = pki::ca(params, &folder.join("ca.pem"));
         Self { issuer, folder, next_serial: AtomicU64::new(0x1f) }
     }
 
@@ -48,45 +42,19 @@ impl Authority {
 
     /// Signs a new certificate. Its common name is also the name of its files.
     fn sign(&self, name: &str, hosts: &[&str]) -> Pair {
-        let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
-        let mut params = CertificateParams::new(hosts).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
-        self.finish(name, params)
+        self.finish(name, pki::params(name, hosts))
     }
 
     fn finish(&self, name: &str, mut params: CertificateParams) -> Pair {
         let serial = self.next_serial.fetch_add(1, Ordering::Relaxed);
         params.serial_number = Some(SerialNumber::from(serial));
-        let key = KeyPair::generate().unwrap();
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        let pair = Pair {
-            certificate: self.folder.join(format!("{name}.pem")),
-            key: self.folder.join(format!("{name}-key.pem")),
-        };
-        fs::write(&pair.key, key.serialize_pem()).unwrap();
-        fs::write(&pair.certificate, certificate.pem()).unwrap();
-        pair
+        let [certificate, key] = pki::sign(&self.issuer, &params, &self.folder, name);
+        Pair { certificate, key }
     }
 
     /// Returns a revocation list with these serial numbers, as DER or PEM.
     fn revoke(&self, serials: &[u64], is_pem: bool) -> Vec<u8> {
-        let params = CertificateRevocationListParams {
-            this_update: rcgen::date_time_ymd(2024, 1, 1),
-            next_update: rcgen::date_time_ymd(2044, 1, 1),
-            crl_number: SerialNumber::from(1),
-            issuing_distribution_point: None,
-            revoked_certs: serials
-                .iter()
-                .map(|&serial| RevokedCertParams {
-                    serial_number: SerialNumber::from(serial),
-                    revocation_time: rcgen::date_time_ymd(2024, 1, 1),
-                    reason_code: None,
-                    invalidity_date: None,
-                })
-                .collect(),
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
-        let list = params.signed_by(&self.issuer).unwrap();
+        let list = pki::revoke(&self.issuer, serials.iter().map(|&serial| serial.into()));
         if is_pem { list.pem().unwrap().into_bytes() } else { list.der().to_vec() }
     }
 }

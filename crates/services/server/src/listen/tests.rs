@@ -1,10 +1,8 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use rcgen::{
-    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
-    IsCa, KeyIdMethod, KeyPair, RevokedCertParams, SerialNumber,
-};
+use rcgen::SerialNumber;
+use testenv::pki;
 use tls::{Connector, Pair, Settings};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::UnixStream;
@@ -18,58 +16,32 @@ use crate::member::unconnected;
 /// Creates certificates of a single authority in a folder.
 struct Certificates {
     folder: PathBuf,
-    issuer: CertifiedIssuer<'static, KeyPair>,
+    issuer: pki::Issuer,
 }
 
 impl Certificates {
     fn new(folder: &Path) -> Self {
-        let mut params = CertificateParams::new(Vec::new()).unwrap();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
-        std::fs::write(folder.join("ca.pem"), issuer.pem()).unwrap();
+        let issuer = pki::ca(pki::params("ca", &[]), &folder.join("ca.pem"));
         Self { folder: folder.to_owned(), issuer }
     }
 
     /// Creates a certificate with this common name, or without one, and returns TLS settings that use it.
     fn settings(&self, common_name: &str) -> Settings {
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        if !common_name.is_empty() {
-            params.distinguished_name.push(DnType::CommonName, common_name);
-            params.serial_number = Some(SerialNumber::from_slice(common_name.as_bytes()));
-        }
-        let key = KeyPair::generate().unwrap();
-        let pair = Pair {
-            certificate: self.folder.join(format!("{common_name}.pem")),
-            key: self.folder.join(format!("{common_name}.key")),
-        };
-        let certificate = params.signed_by(&key, &self.issuer).unwrap();
-        std::fs::write(&pair.certificate, certificate.pem()).unwrap();
-        std::fs::write(&pair.key, key.serialize_pem()).unwrap();
+        let mut params = pki::params(common_name, &["127.0.0.1"]);
+        params.serial_number =
+            (!common_name.is_empty()).then(|| SerialNumber::from_slice(common_name.as_bytes()));
+        let [certificate, key] = pki::sign(&self.issuer, &params, &self.folder, common_name);
+        let pair = Pair { certificate, key };
         let trusted_ca = Some(self.folder.join("ca.pem"));
         Settings { pair: Some(pair), trusted_ca, ..Settings::default() }
     }
 
     /// Creates a revocation list with the certificate of this common name.
     fn revoke(&self, common_name: &str) -> PathBuf {
-        let date = rcgen::date_time_ymd(2024, 1, 1);
-        let revoked = RevokedCertParams {
-            serial_number: SerialNumber::from_slice(common_name.as_bytes()),
-            revocation_time: date,
-            reason_code: None,
-            invalidity_date: None,
-        };
-        let params = CertificateRevocationListParams {
-            this_update: date,
-            next_update: rcgen::date_time_ymd(2044, 1, 1),
-            crl_number: SerialNumber::from(1),
-            issuing_distribution_point: None,
-            revoked_certs: vec![revoked],
-            key_identifier_method: KeyIdMethod::Sha256,
-        };
-        let list = self.folder.join("revoked.crl");
-        std::fs::write(&list, params.signed_by(&self.issuer).unwrap().der()).unwrap();
-        list
+        let list = pki::revoke(&self.issuer, [SerialNumber::from_slice(common_name.as_bytes())]);
+        let path = self.folder.join("revoked.crl");
+        std::fs::write(&path, list.der()).unwrap();
+        path
     }
 
     fn acceptor(&self) -> Acceptor {

@@ -99,20 +99,11 @@ async fn corrupt_check_gets_no_hash_from_a_member_of_another_cluster() {
 
 /// Returns TLS settings with a new CA, and a certificate of it for 127.0.0.1.
 fn mutual_tls(folder: &std::path::Path) -> tls::Settings {
-    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-    let mut ca = CertificateParams::new(Vec::new()).unwrap();
-    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
-    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-    params.distinguished_name.push(DnType::CommonName, "member");
-    let key = KeyPair::generate().unwrap();
-    let write = |name: &str, pem: String| {
-        std::fs::write(folder.join(name), pem).unwrap();
-        folder.join(name)
-    };
-    let certificate = write("member.pem", params.signed_by(&key, &ca).unwrap().pem());
-    let pair = Some(tls::Pair { certificate, key: write("member.key", key.serialize_pem()) });
-    let trusted_ca = Some(write("ca.pem", ca.pem()));
+    use testenv::pki;
+    let ca = pki::ca(pki::params("ca", &[]), &folder.join("ca.pem"));
+    let [certificate, key] =
+        pki::sign(&ca, &pki::params("member", &["127.0.0.1"]), folder, "member");
+    let (pair, trusted_ca) = (Some(tls::Pair { certificate, key }), Some(folder.join("ca.pem")));
     tls::Settings { pair, trusted_ca, client_cert_auth: true, ..tls::Settings::default() }
 }
 
