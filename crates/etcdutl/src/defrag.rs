@@ -76,6 +76,8 @@ fn rewrite(data: &Path, accepts_damage: bool) -> Result<(), String> {
         cleared.map_err(|error| {
             format!("delete member/QUARANTINED: {}", gotext::system_error(&error))
         })?;
+        let message = "the data now differs from earlier backups: take a new one when the member serves, as with `etcdctl snapshot create`";
+        log::warn(CALLER, message, &[]);
     }
     let change = |after: u64, before: u64| (i128::from(after) - i128::from(before)).to_string();
     let fields = [

@@ -36,11 +36,7 @@ impl Capture {
     /// # Errors
     /// The database cannot be read.
     pub fn new(view: &backend::View, time: Time, random: u64) -> Result<Self, backend::Error> {
-        let last_row = view.last_tree_row()?.map(|row| row.revision.main);
-        // A compaction can remove the last row, and a restore can mark later revisions as compacted.
-        let revisions =
-            [last_row, meta::scheduled_compaction(view)?, meta::finished_compaction(view)?];
-        let revision = revisions.into_iter().flatten().fold(mvcc::FIRST_REVISION, i64::max);
+        let revision = mvcc::stored_revision(view)?;
         Ok(Self {
             chain: ChainId::new(time, random),
             point: Point { index: meta::consistent_index(view)?, revision, time },

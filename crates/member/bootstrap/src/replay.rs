@@ -82,7 +82,8 @@ pub enum ReplayError {
     },
     /// The entries gave another result than in the cluster.
     #[error(
-        "replay is at revision {revision} after entry {}, but the cluster was at revision {}",
+        "replay is at revision {revision} after entry {}, but the cluster was at revision {}. If it served with a damaged \
+         database, only its data directories have the later writes: `etcdutl defrag --accept-damage` keeps them",
         expected.index, expected.revision
     )]
     Diverged {

@@ -52,7 +52,9 @@ pub use hash::{HashKv, RevisionHash, hash_database};
 pub use key_range::KeyRange;
 pub use range::{EncodedRange, KeyValues, ListedRange, RangeChunks, Retention, SelectedRange};
 pub use reader::Reader;
-pub use restore::{Loaded, Loader, REVISION_MAX, Replaced, Restored, RowCheck, check_row};
+pub use restore::{
+    Loaded, Loader, REVISION_MAX, Replaced, Restored, RowCheck, check_row, stored_revision,
+};
 pub use rules::Rules;
 pub use scan::{RowScan, ScannedRow};
 pub use store::Store;

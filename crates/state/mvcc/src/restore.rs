@@ -4,6 +4,17 @@
 //! keys, so rows are gathered in batches. Each [`Batch`] is sorted, and then merged into the index.
 
 mod batch;
+/// Returns the revision of a [committed](backend::View::committed) view, without reading all rows.
+///
+/// # Errors
+/// The database cannot be read.
+pub fn stored_revision(view: &View) -> Result<i64, backend::Error> {
+    let last_row = view.last_tree_row()?.map(|row| row.revision.main);
+    // A compaction can remove the last row, and a restore can mark later revisions as compacted.
+    let revisions = [last_row, meta::scheduled_compaction(view)?, meta::finished_compaction(view)?];
+    Ok(revisions.into_iter().flatten().fold(FIRST_REVISION, i64::max))
+}
+
 #[cfg(test)]
 mod tests;
 

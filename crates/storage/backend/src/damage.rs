@@ -170,7 +170,7 @@ pub fn accept_advice(snap_dir: &Path) -> String {
     const COMMAND: &str = "etcdutl defrag --accept-damage --data-dir";
     match snap_dir.ancestors().nth(2).filter(|_| snap_dir.ends_with("member/snap")) {
         Some(data) => format!(
-            "If no intact member or backup exists, you can accept the data as it is: stop the member, and run `{COMMAND} {}`",
+            "If no intact member or backup has all writes, you can accept the data as it is: stop the member, and run `{COMMAND} {}`",
             gotext::shell_quote(&data.display().to_string())
         ),
         None => format!(

@@ -37,6 +37,8 @@ pub(super) struct Database {
 pub(super) struct Databases {
     pub(super) has_file: bool,
     pub(super) best: Option<Database>,
+    /// The applied index and the revision of a damaged database, if they can be read.
+    pub(super) damaged_end: Option<(u64, i64)>,
     pub(super) problems: Vec<String>,
     /// Keeps a member from starting, even if its database is damaged.
     _lock: Option<Arc<dyn File>>,
@@ -55,7 +57,13 @@ pub(super) fn lock(source: &Source) -> Result<Option<Arc<dyn File>>, RecoverErro
 impl Databases {
     pub(super) fn read(source: &Source, lock: Option<Arc<dyn File>>) -> Result<Self, RecoverError> {
         let snap = &source.dirs.snap;
-        let mut found = Self { has_file: false, best: None, problems: Vec::new(), _lock: lock };
+        let mut found = Self {
+            has_file: false,
+            best: None,
+            damaged_end: None,
+            problems: Vec::new(),
+            _lock: lock,
+        };
         let mut names = vec![backend::DB_FILE.to_owned()];
         match snap.list() {
             Ok(entries) => names.extend(
@@ -97,9 +105,15 @@ impl Databases {
                         found.best = Some(database);
                     }
                 }
-                Err(why) => found
-                    .problems
-                    .push(format!("the database {} is damaged: {why}", path.display())),
+                Err(why) => {
+                    let end = backend::open_view(snap, &name).and_then(|view| {
+                        Ok((meta::consistent_index(&view)?, mvcc::stored_revision(&view)?))
+                    });
+                    found.damaged_end = found.damaged_end.max(end.ok());
+                    found
+                        .problems
+                        .push(format!("the database {} is damaged: {why}", path.display()));
+                }
             }
         }
         Ok(found)
@@ -138,8 +152,7 @@ impl Database {
         let term = if is_old { 0 } else { meta::term(&view)? };
         let compacted = meta::finished_compaction(&view)?.max(meta::scheduled_compaction(&view)?);
         let compacted = compacted.unwrap_or(0);
-        let last_row = view.last_tree_row()?.map_or(0, |row| row.revision.main);
-        let revision = mvcc::FIRST_REVISION.max(compacted).max(last_row);
+        let revision = mvcc::stored_revision(&view)?;
         let current = members::all(&view)?.into_iter().map(|member| member.id);
         let ids = current.chain(members::removed(&view)?).collect();
         let version = version.max(parse(meta::storage_version(&view)?));

@@ -29,6 +29,20 @@ pub enum RecoverError {
         /// The error.
         source: std::io::Error,
     },
+    /// A transaction has depended on a damaged row. All later ones that compare a revision then get other results too.
+    #[error(
+        "the damaged database of {path} is at revision {stored}, but the same writes give revision {revision} on intact data, so a replay \
+         may undo acknowledged transactions. To keep them with the damage, save a copy of the directory, and run `etcdutl defrag \
+         --accept-damage` on it. To replay anyway, move its member/snap/db away"
+    )]
+    Diverged {
+        /// The data directory.
+        path: PathBuf,
+        /// The revision of its database.
+        stored: i64,
+        /// The revision of the replay.
+        revision: i64,
+    },
     /// A directory has no file of a member.
     #[error(
         "{path} has neither a database (member/snap/db) nor a WAL (member/wal): pass the directory that was the member's \

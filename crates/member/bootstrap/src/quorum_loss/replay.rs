@@ -79,6 +79,7 @@ pub(super) fn run(
             }
             let entry = without_v2_request(entry)?;
             let applied = machine.apply_metered(&entry, Duration::ZERO, &|_, _| false)?;
+            check_revision(survey, index, machine.revision())?;
             if matches!(entry.payload, Payload::ConfChange(_)) {
                 if index <= commit {
                     voter_sets.clear();
@@ -101,6 +102,18 @@ pub(super) fn run(
         None => finish(&mut machine, is_durable)?,
     };
     Ok(Replayed { uncertain, voter_sets, ..state })
+}
+
+/// Compares the replay with the damaged databases that end at this entry. Their members may have served.
+fn check_revision(survey: &Survey, index: u64, revision: i64) -> Result<(), RecoverError> {
+    for one in &survey.sources {
+        if let Some((_, stored)) =
+            one.databases.damaged_end.filter(|end| end.0 == index && end.1 != revision)
+        {
+            return Err(RecoverError::Diverged { path: one.source.path.clone(), stored, revision });
+        }
+    }
+    Ok(())
 }
 
 /// Opens the state machine at the database's last entry, as the newest version that the database or the entries need.

@@ -533,3 +533,21 @@ fn crash_or_disk_error_at_any_step_leaves_a_whole_member_or_none() {
         }
     }
 }
+
+#[test]
+fn replay_is_refused_if_a_damaged_member_got_other_results() {
+    let entries = log(&[(2, 20)]);
+    let mut applied = entries.clone();
+    // Like a transaction whose comparison has failed on a damaged row.
+    applied[10].data = None;
+    let old = Old::with_database("a", &applied);
+    append(&mut old.create_wal(), &entries, 20);
+    old.flip("snap", &value(2, 5));
+    let result = survey(&[&old]).unwrap().dry_run(&options());
+    assert!(
+        matches!(result, Err(RecoverError::Diverged { stored: 17, revision: 18, .. })),
+        "{result:?}"
+    );
+    dirs(&old.disk).snap.remove("db").unwrap();
+    assert_eq!(recover(&[&old]).1, values_of(&entries));
+}

@@ -74,7 +74,7 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, Stri
             None => (
                 "No voter has intact files. Check the disks, and keep the data directories: they may have writes that the backups lack. \
                  Stop the members, and run etcdutl recover --dry-run on them. Only if that fails or has less, restore a backup with \
-                 etcdutl snapshot restore. Without a backup, take one member, if possible one that has still served, \
+                 etcdutl snapshot restore. If no backup has all writes, take one member, if possible one that has still served, \
                  and accept its data with etcdutl defrag --accept-damage. Then check again",
                 cluster.recheck(),
             ),
