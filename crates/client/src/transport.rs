@@ -435,8 +435,7 @@ async fn dial_route(
     let stream = route.connect(None, CONNECT_TIMEOUT).await.map_err(|error| dial_error(&error))?;
     let local = stream.local_addr().map(|a| a.to_string()).unwrap_or_default();
     let peer = stream.peer_addr().map(|a| a.to_string()).unwrap_or_default();
-    // Requests are small and wait for their responses, so Nagle's algorithm would only add latency.
-    stream.set_nodelay(true).map_err(|error| dial_error(&error))?;
+    dial::socket::set_up(&stream);
     let (sender, connection, is_secure) = handshake(stream.into(), host, endpoint, dialing).await?;
     let (authority, (was_used, streams_max)) = (endpoint.authority(), Default::default());
     Ok((Ready { sender, authority, peer, local, is_secure, was_used, streams_max }, connection))
