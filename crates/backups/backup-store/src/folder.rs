@@ -5,7 +5,7 @@ mod access;
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +22,9 @@ pub use access::{check_folder, explain_denial};
 
 /// Bytes that are written between two syncs. More would delay the WAL, if that is on the same disk.
 const STEP_BYTES: usize = 1 << 20;
+
+/// Bytes of a deleted backup that are freed at a time, for the same reason.
+const RELEASE_BYTES: u64 = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Folder {
@@ -81,17 +84,27 @@ impl Folder {
         let (folder, name) = self.split(name);
         let delete = move || {
             let dir = RealDir::open(&folder)?;
+            // Network and FUSE file systems have no block device, and some cannot delete an open file.
+            let is_local = !is_in_log && rustix::fs::major(folder.metadata()?.dev()) != 0;
+            // Another user's file is freed at once.
+            let file = is_local.then(|| dir.open(&name, OpenMode::ReadWrite).ok()).flatten();
             dir.remove(&name)?;
             if !is_in_log {
-                return vfs::if_supported(dir.sync());
+                return vfs::if_supported(dir.sync()).map(|()| file);
             }
             // Segments are not synced one by one: a chain has thousands, and the next run deletes any that come back.
             match std::fs::remove_dir(&folder) {
-                Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
-                removed => removed,
+                Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(None),
+                removed => removed.map(|()| None),
             }
         };
-        unless_missing(self.run(delete).await).map(drop)
+        let mut rest = unless_missing(self.run(delete).await)?.flatten();
+        while let Some(file) = rest {
+            rest = self
+                .run(move || Ok((!file.shrink_deleted(RELEASE_BYTES)?).then_some(file)))
+                .await?;
+        }
+        Ok(())
     }
 
     async fn run<T: Send + 'static>(

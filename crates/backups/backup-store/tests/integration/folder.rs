@@ -159,3 +159,22 @@ async fn snapshot_that_reads_back_wrong_is_removed() {
     assert!(failure(store.publish(&manifest, snapshot).await).ends_with("checksum mismatch"));
     assert_eq!(store.list().await.unwrap().len(), 0);
 }
+
+#[tokio::test]
+async fn deletion_spares_the_content_of_links_and_of_running_restores() {
+    let dir = tempfile::tempdir().unwrap();
+    let (store, content) = (open_folder(dir.path()), vec![7; 9 << 20]);
+    let path = |name| dir.path().join(name);
+    for name in ["linked", "open", "unused"] {
+        fs::write(path(name), &content).unwrap();
+    }
+    fs::hard_link(path("linked"), path("kept")).unwrap();
+    std::os::unix::fs::symlink(path("kept"), path("symlink")).unwrap();
+    let reader = fs::File::open(path("open")).unwrap();
+    for name in ["linked", "open", "unused", "symlink"] {
+        store.delete(name).await.unwrap();
+        assert!(!path(name).exists());
+    }
+    assert!(fs::read(path("kept")).unwrap() == content);
+    assert_eq!(reader.metadata().unwrap().len(), content.len() as u64);
+}
