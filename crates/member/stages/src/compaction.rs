@@ -19,6 +19,9 @@ use mvcc::{Compaction, CompactionStep, StorageError};
 
 use crate::{CompactionDone, Environment};
 
+/// Rewritten bytes at which a commit is due. They are scattered over the file, and a sync of the WAL may queue behind them all.
+pub(crate) const COMMIT_BYTES: u64 = 1_500_000;
+
 /// Largest size of a delayed step, in normal steps.
 const CATCH_UP_FACTOR_MAX: u32 = 64;
 

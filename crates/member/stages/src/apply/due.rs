@@ -154,7 +154,8 @@ impl<W> ApplyStage<W> {
             self.pending_since.is_some_and(|since| now >= since + self.policy.commit_interval)
                 || ops >= self.policy.commit_ops
                 || self.has_many_deletions()
-                || self.compactions.rewritten_bytes() >= self.disk_space.space.rewrite_bytes_max()
+                || self.compactions.rewritten_bytes()
+                    >= self.disk_space.space.rewrite_bytes_max().min(compaction::COMMIT_BYTES)
                 || self.machine.writer().pending_bytes()
                     >= self
                         .policy
