@@ -30,7 +30,7 @@ const WAKE: u64 = 0;
 const ALARM: u64 = 1;
 
 const EVENTS_MAX: usize = 32;
-const BUFFER_BYTES: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 256 * 1024;
 const ZERO: Timespec = Timespec { tv_sec: 0, tv_nsec: 0 };
 
 /// Waits for the streams from other members, for a wake-up, or for an alarm. Several threads may wait at once.

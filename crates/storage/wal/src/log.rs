@@ -24,6 +24,9 @@ use crate::{
 /// Staged bytes are written at this size even if no sync is needed. etcd's write buffer has the same size.
 const STAGED_BYTES_MAX: usize = 128 << 10;
 
+/// A larger write buffer is not reused. A batch of 64 large Kubernetes objects fits.
+const KEPT_BYTES_MAX: usize = 4 << 20;
+
 /// Settings of a log.
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -450,7 +453,7 @@ impl Wal {
     fn take_staged(&mut self) {
         self.offset += self.staged.buffer.len() as u64;
         self.staged.buffer.clear();
-        if self.staged.buffer.capacity() > 8 * STAGED_BYTES_MAX {
+        if self.staged.buffer.capacity() > KEPT_BYTES_MAX {
             self.staged.buffer.shrink_to(STAGED_BYTES_MAX);
         }
     }

@@ -18,7 +18,7 @@ use crate::{CommitStats, Db, Error};
 
 /// Neighbouring pages are written together up to this size: large enough to make write calls rare, small enough for
 /// the CPU cache.
-const WRITE_BYTES: usize = 1 << 20;
+const WRITE_BYTES: usize = 256 << 10;
 
 /// A node of at least this many pages holds large values, and is not rewritten to merge a small neighbour or to
 /// fill a page. For smaller nodes bbolt's rule applies (at least two items, so that values a little larger than a
