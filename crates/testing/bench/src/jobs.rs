@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use proto::etcdserverpb as pb;
+use rustix::process::Signal;
 use testkit::cluster::Kind;
 use testkit::member::{Member, Options};
 use testkit::random::Random;
@@ -109,10 +110,13 @@ fn run_in(folder: &Path, arguments: &Arguments) -> Result<()> {
         }
         let member = Member::start(&options)?;
         crate::block_on(data.store(&member.endpoint()))?;
+        // Its purge of the WAL would stall the disk during another server's turn.
+        member.process().signal(Signal::STOP)?;
         servers.push(Server { member, etcdctl, results: Vec::new() });
     }
     for round in 0..arguments.rounds {
         for (server, name) in servers.iter_mut().zip(&arguments.servers) {
+            server.member.process().signal(Signal::CONT)?;
             crate::block_on(server.update(&data, round))?;
             for &job in &arguments.jobs {
                 if job != Job::Backup || server.etcdctl.is_some() {
@@ -124,6 +128,7 @@ fn run_in(folder: &Path, arguments: &Arguments) -> Result<()> {
                     server.results.push((job, figures));
                 }
             }
+            server.member.process().signal(Signal::STOP)?;
         }
     }
     let columns = servers
