@@ -94,7 +94,12 @@ fn missing(report: &Report<'_>) -> Vec<String> {
         Loss::None => {
             let verdict =
                 "No acknowledged write is missing: each one reached at least one of these WALs.";
-            return vec![verdict.to_owned()];
+            let caveat = "But if members served with damaged databases, transactions since then MAY GET OTHER RESULTS in this replay.";
+            return [verdict]
+                .into_iter()
+                .chain(recovery.database.is_none().then_some(caveat))
+                .map(str::to_owned)
+                .collect();
         }
         Loss::Possible => format!(
             "Acknowledged writes after revision {} MAY BE MISSING: they can have reached only the other members, and these files \
