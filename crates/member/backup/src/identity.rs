@@ -118,7 +118,11 @@ impl Identity {
     }
 
     /// Starts a new timeline if a copy of this cluster has written to the current one. Returns the chain that shows it.
-    pub(super) fn branch_off_if_copied(&mut self, survey: &Survey) -> Option<ChainId> {
+    pub(super) fn branch_off_if_copied(
+        &mut self,
+        survey: &Survey,
+        is_damaged: bool,
+    ) -> Option<ChainId> {
         let last = self.state.origin.sequence;
         let is_foreign = |chain: &&Chain| {
             let sequence = chain.manifest.origin.as_ref().map(|origin| origin.sequence);
@@ -127,7 +131,8 @@ impl Identity {
                 && Some(chain.id()) != self.state.last_chain;
             is_by_clone
                 || chain.end().index > survey.current.index
-                || chain.end().revision > survey.current.revision
+                // A damaged member's revision is no evidence.
+|| (chain.end().revision > survey.current.revision && !is_damaged)
         };
         let evidence = self.own_chains(&survey.catalog).into_iter().find(is_foreign)?.id();
         self.state.origin.lineage.branch_off(survey.random);

@@ -23,7 +23,7 @@ impl Backups {
         self.identity.find_markers(&survey);
         self.identity.ignore_other_stores(&mut survey.peers);
         let survey = &survey;
-        if let Some(chain) = self.identity.branch_off_if_copied(survey) {
+        if let Some(chain) = self.identity.branch_off_if_copied(survey, self.standing.is_damaged) {
             tracing::warn!(%chain, "the store has a backup of a copy of this cluster, or of a state that it has lost; starting a new timeline");
             self.chains.interrupt("this member has started a new timeline");
         }
