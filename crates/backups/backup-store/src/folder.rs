@@ -88,6 +88,7 @@ impl Folder {
             let is_local = !is_in_log && rustix::fs::major(folder.metadata()?.dev()) != 0;
             // Another user's file is freed at once.
             let file = is_local.then(|| dir.open(&name, OpenMode::ReadWrite).ok()).flatten();
+            let file = file.filter(|file| file.len_bytes().is_ok_and(|len| len > RELEASE_BYTES));
             dir.remove(&name)?;
             if !is_in_log {
                 return vfs::if_supported(dir.sync()).map(|()| file);

@@ -161,7 +161,7 @@ async fn snapshot_that_reads_back_wrong_is_removed() {
 }
 
 #[tokio::test]
-async fn deletion_spares_the_content_of_links_and_of_running_restores() {
+async fn deletion_spares_the_content_of_links_and_of_open_files() {
     let dir = tempfile::tempdir().unwrap();
     let (store, content) = (open_folder(dir.path()), vec![7; 9 << 20]);
     let path = |name| dir.path().join(name);
