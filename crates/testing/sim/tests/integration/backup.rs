@@ -145,6 +145,7 @@ impl Member {
         *self = Self {
             clock_error_ms: self.clock_error_ms,
             wal_start: self.wal_start,
+            is_damaged: self.is_damaged,
             ..Self::start(settings, now)
         };
     }
