@@ -83,7 +83,7 @@ pub enum ReplayError {
     /// The entries gave another result than in the cluster.
     #[error(
         "replay is at revision {revision} after entry {}, but the cluster was at revision {}. If it served with a damaged \
-         database, only its data directories have the later writes: `etcdutl defrag --accept-damage` keeps them",
+         database, only its data directories have the later writes: try `etcdutl recover --dry-run`, and then `etcdutl defrag --accept-damage`",
         expected.index, expected.revision
     )]
     Diverged {

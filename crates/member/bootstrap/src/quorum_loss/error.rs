@@ -32,9 +32,9 @@ pub enum RecoverError {
     /// A transaction has depended on a damaged row. All later ones that compare a revision then get other results too.
     #[error(
         "the damaged database of {path} is at revision {stored}, but the same writes give revision {revision} on intact data, so a replay \
-         may undo acknowledged transactions. Pass the directories of all members, and save copies: each may have given its clients other \
-         results. To keep this member's, with its damage, run `etcdutl defrag --accept-damage` on it. To replay anyway, move its \
-         member/snap/db away"
+         may undo acknowledged transactions. Members can differ, and you can keep only one result, so first copy all directories. If \
+         the clients used other members, or to replay anyway, move this member/snap/db away and repeat the command. If they used this \
+         member, `etcdutl defrag --accept-damage` keeps its results, with the damage"
     )]
     Diverged {
         /// The data directory.

@@ -66,7 +66,6 @@ pub(super) fn run(
     let mut voter_sets = vec![voters(&machine)];
     // With `committed_only`, later entries are still applied to list their changes, but never committed.
     let mut finished = None;
-    let mut verdicts = Vec::new();
     for step in &survey.plan.steps {
         let writer_id = survey.sources[step.source].wal.member_id();
         read_entries(survey, step, |entry| {
@@ -80,7 +79,7 @@ pub(super) fn run(
             }
             let entry = without_v2_request(entry)?;
             let applied = machine.apply_metered(&entry, Duration::ZERO, &|_, _| false)?;
-            verdicts.extend(compare_with_damaged(survey, index, machine.revision()));
+            check_revision(survey, index, machine.revision())?;
             if matches!(entry.payload, Payload::ConfChange(_)) {
                 if index <= commit {
                     voter_sets.clear();
@@ -98,10 +97,6 @@ pub(super) fn run(
             Ok(())
         })?;
     }
-    // Damaged members may differ from each other, so a majority for the replay overrules the rest.
-    if 2 * verdicts.iter().flatten().count() <= verdicts.len() {
-        verdicts.into_iter().rev().collect::<Result<(), _>>()?;
-    }
     let state = match finished {
         Some(state) => state,
         None => finish(&mut machine, is_durable)?,
@@ -110,20 +105,15 @@ pub(super) fn run(
 }
 
 /// Compares the replay with the damaged databases that end at this entry. Their members may have served.
-fn compare_with_damaged(
-    survey: &Survey,
-    index: u64,
-    revision: i64,
-) -> impl Iterator<Item = Result<(), RecoverError>> {
-    survey.sources.iter().filter_map(move |one| {
-        let (_, stored) = one.databases.damaged_end.filter(|end| end.0 == index)?;
-        let path = one.source.path.clone();
-        Some((stored == revision).then_some(()).ok_or(RecoverError::Diverged {
-            path,
-            stored,
-            revision,
-        }))
-    })
+fn check_revision(survey: &Survey, index: u64, revision: i64) -> Result<(), RecoverError> {
+    for one in &survey.sources {
+        if let Some((_, stored)) =
+            one.databases.damaged_end.filter(|end| end.0 == index && end.1 != revision)
+        {
+            return Err(RecoverError::Diverged { path: one.source.path.clone(), stored, revision });
+        }
+    }
+    Ok(())
 }
 
 /// Opens the state machine at the database's last entry, as the newest version that the database or the entries need.

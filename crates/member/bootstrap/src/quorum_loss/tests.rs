@@ -551,10 +551,9 @@ fn replay_is_refused_if_a_damaged_member_got_other_results() {
     let [b, c] = ["b", "c"].map(|name| Old::new(name, &entries, 20, 20));
     b.flip("snap", &value(2, 6));
     c.flip("snap", &value(2, 7));
-    assert_eq!(
-        recover(&[&old, &b, &c]).1,
-        values_of(&entries),
-        "a majority agrees with the replay"
+    assert!(
+        survey(&[&old, &b, &c]).unwrap().dry_run(&options()).is_err(),
+        "only the operator can choose"
     );
     dirs(&old.disk).snap.remove("db").unwrap();
     assert_eq!(recover(&[&old]).1, values_of(&entries));

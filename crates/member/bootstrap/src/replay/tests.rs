@@ -240,7 +240,7 @@ fn replay_refuses_a_result_that_differs_from_the_archive() {
     assert_eq!(
         error(&live, Target::Latest),
         "replay is at revision 4 after entry 3, but the cluster was at revision 5. If it served with a damaged \
-         database, only its data directories have the later writes: `etcdutl defrag --accept-damage` keeps them"
+         database, only its data directories have the later writes: try `etcdutl recover --dry-run`, and then `etcdutl defrag --accept-damage`"
     );
     live.segments[0].entries[0].data = Bytes::from_static(b"\xff");
     assert!(error(&live, Target::Latest).contains("not a request"));
