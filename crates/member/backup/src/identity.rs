@@ -132,7 +132,7 @@ impl Identity {
             is_by_clone
                 || chain.end().index > survey.current.index
                 // A damaged member's revision is no evidence.
-|| (chain.end().revision > survey.current.revision && !is_damaged)
+                || (chain.end().revision > survey.current.revision && !is_damaged)
         };
         let evidence = self.own_chains(&survey.catalog).into_iter().find(is_foreign)?.id();
         self.state.origin.lineage.branch_off(survey.random);

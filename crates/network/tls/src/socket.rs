@@ -34,7 +34,7 @@ impl Socket {
     /// Connects to a Unix socket.
     ///
     /// # Errors
-    /// Those of `connect(2)`. On Windows, it always fails.
+    /// The socket is missing, or refuses the connection. On Windows, this always fails.
     pub async fn connect_unix(path: &Path) -> io::Result<Self> {
         cfg_select! {
             unix => tokio::net::UnixStream::connect(path).await.map(Self::Unix),
