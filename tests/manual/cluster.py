@@ -15,6 +15,9 @@ def wait_until_healthy(network: Network) -> None:
 
 def check_ready_for_next_task(network: Network) -> None:
     wait_until_healthy(network)
+    # A restored cluster decides its version some seconds after it has begun to serve.
+    curl = 'curl -sS --cacert "$ETCDCTL_CACERT" --cert "$ETCDCTL_CERT" --key "$ETCDCTL_KEY" https://10.4.7.121:2379/version'
+    retry(lambda: network["admin"].run(f". pki/clients/root/etcdctl.env; {curl} | jq -e '.etcdcluster == \"3.7.0\"'"))
     members = etcdctl(network, "member list")
     rows = [line.split(", ") for line in members.splitlines()]
     if sorted((row[2], row[5]) for row in rows) != [(name, "false") for name in MEMBERS]:

@@ -146,7 +146,7 @@ pub(crate) fn open(
     }
     let mut member = prepared.finish()?;
     let is_founder = matches!(member.origin, Origin::New) && joining.is_none();
-    if is_founder {
+    if !matches!(&member.origin, Origin::Restart(found) if !found.is_just_restored) {
         let failed =
             |source| StartError::System { what: "record the initial cluster version", source };
         initial_version::record(config, version).map_err(failed)?;

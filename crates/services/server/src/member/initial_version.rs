@@ -1,8 +1,8 @@
-//! `--initial-cluster-version`, which only a member that bootstraps a cluster reads.
+//! The version of a member's first start: that of `--initial-cluster-version`, of the cluster that it joins, or of its backup.
 //!
-//! The cluster has no version until all its first members have run together. A member that restarts before must keep its choice, and one
-//! that finds another program's directory must not make a choice at all. So the first start records it in `member/INITIAL_VERSION`. etcd
-//! ignores that file, and so does retcd once the cluster has a version.
+//! The log has no cluster version until all first members have run together. A member that restarts before must keep its choice, even if
+//! its database is damaged, and one that finds another program's directory must not make a choice at all. So the first start records it in
+//! `member/INITIAL_VERSION`. etcd ignores that file, and so does retcd once the cluster has a version.
 
 use std::io;
 
@@ -34,7 +34,7 @@ pub(super) fn choose(config: &Config) -> Version {
     })
 }
 
-/// Records the version of a member that has just bootstrapped, unless that is the default or `--emulated-version` has set it.
+/// Records the version of a member's first start, unless that is the default or `--emulated-version` has set it.
 pub(super) fn record(config: &Config, version: Version) -> io::Result<()> {
     let dir = RealDir::open(config.member_dir())?;
     if version == NEW_CLUSTER || config.emulated_version.is_some() {

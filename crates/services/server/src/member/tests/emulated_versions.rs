@@ -4,11 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use backend::schema::{lease as lease_rows, meta};
+use bootstrap::{RestoreOptions, RestoreTarget};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{
     DowngradeRequest, LeaseGrantRequest, downgrade_request::DowngradeAction,
 };
 use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
+use vfs::real::RealDir;
 
 use super::until;
 use crate::Member;
@@ -150,4 +152,31 @@ async fn lease_checkpoint_is_persisted_and_cleared_by_renewal() {
         assert_eq!(row(), 0);
         member.stop().await;
     }
+}
+
+/// Until all restored members have run together, only the database has the version. Falling back to 3.5 would downgrade the cluster.
+#[tokio::test(flavor = "multi_thread")]
+async fn restored_member_keeps_its_version_when_its_database_is_damaged() {
+    let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    start(config_of(old.path(), "3.7")).await.0.stop().await;
+    let members = ["a", "b"].map(|name| (name.to_owned(), vec![format!("http://{name}:2380")]));
+    let founding = bootstrap::FoundingOptions {
+        name: "a".to_owned(),
+        members: members.to_vec(),
+        cluster_token: String::new(),
+    };
+    let options = RestoreOptions { checks_hash: false, ..RestoreOptions::new(founding) };
+    let data = RealDir::open(new.path()).unwrap();
+    let target = RestoreTarget { data, wal_parent: None, wal_name: "wal".to_owned() };
+    let database = std::fs::read(old.path().join("member/snap/db")).unwrap();
+    bootstrap::restore_stream(&mut &database[..], &target, &options).unwrap();
+
+    let open = || {
+        let config = config(new.path());
+        let member = crate::member::bootstrap::open(&config, None, 1, false, || false).unwrap();
+        (member.machine.version().major_minor(), member.backend.damage().is_some())
+    };
+    assert_eq!(open(), ("3.7".to_owned(), false));
+    std::fs::write(new.path().join("member/snap/db"), vec![0xff; database.len()]).unwrap();
+    assert_eq!(open(), ("3.7".to_owned(), true));
 }
