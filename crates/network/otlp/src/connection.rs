@@ -70,8 +70,7 @@ async fn connect(
         greeted.map_err(|error| format!("error reading server preface: {error}"))?;
     }
     let socket = open().await?;
-    // The connection works without this option too.
-    let _ = socket.set_nodelay(true);
+    dial::socket::set_up(&socket);
     let stream = match tls {
         Some(tls) => tls
             .connect(socket, host)
