@@ -11,6 +11,8 @@ use super::tools;
 /// so: name lookups, users and groups. The programs use `dial` for names, and need no others. The entrypoint's one lookup uses
 /// glibc, which has DNS built in since 2.34.
 const STATIC: &str = "-Ctarget-feature=+crt-static";
+/// rustc links no static PIE for arm64, and position-independent code can need more GOT entries than the static glibc can address.
+const NO_PIC: &str = "-Crelocation-model=static";
 
 /// A run of `cargo build`.
 pub(super) struct Build<'a> {
@@ -32,8 +34,9 @@ impl Build<'_> {
         command.current_dir(root);
         command.args(["build", "--locked", "--profile", "dist", "--target", target]);
         command.arg("--target-dir").arg(&self.output);
-        let flags: Vec<&str> =
-            [STATIC].into_iter().chain(self.flags.iter().map(String::as_str)).collect();
+        let mut flags = vec![STATIC];
+        flags.extend(target.starts_with("aarch64").then_some(NO_PIC));
+        flags.extend(self.flags.iter().map(String::as_str));
         // Lists of strings are written in TOML as in JSON.
         let flags = serde_json::to_string(&flags)?;
         command.args(["--config", &format!("target.{target}.rustflags={flags}")]);

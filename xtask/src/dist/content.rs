@@ -45,21 +45,24 @@ impl Content {
     ) -> Result<Self> {
         let programs = scratch.join("programs");
         fs::create_dir(&programs).context("create a folder for the programs")?;
-        let strip = Strip::find()?;
+        let architecture = release.architecture.rust;
+        let is_foreign = architecture != std::env::consts::ARCH;
+        // It comes with the linker. rustc's own `rust-objcopy` cannot read a static binary for arm64.
+        let strip = if is_foreign { &format!("{architecture}-linux-gnu-strip") } else { "strip" };
         for program in PROGRAMS.iter().chain([&ENTRYPOINT]) {
-            strip.run(&built.join(program), &programs.join(program))?;
+            tools::run(
+                Command::new(strip).arg(built.join(program)).arg("-o").arg(programs.join(program)),
+            )?;
         }
         if is_dynamic(&programs.join(ENTRYPOINT))? {
             eprintln!(
                 "these programs need a C library like this system's: they do not run in the image alone"
             );
         }
-        let architecture = release.architecture.rust;
         let (in_image, data) = ([PROGRAMS, &[ENTRYPOINT]].concat(), base::data()?);
         Ok(Self {
             programs,
-            emulator: (architecture != std::env::consts::ARCH)
-                .then(|| format!("qemu-{architecture}")),
+            emulator: is_foreign.then(|| format!("qemu-{architecture}")),
             bill: bill::write(metadata, release, PROGRAMS, glibc, &[])?,
             licences: bill::licences(root, metadata, PROGRAMS, glibc, &[])?,
             image_bill: bill::write(metadata, release, &in_image, glibc, &data)?,
@@ -94,30 +97,4 @@ fn is_dynamic(program: &Path) -> Result<bool> {
     let name = b"/ld-linux";
     let start = bytes.get(..4096).unwrap_or(&bytes);
     Ok(start.windows(name.len()).any(|part| part == name))
-}
-
-/// The tool for symbols that comes with rustc, and knows all architectures.
-struct Strip {
-    program: PathBuf,
-    /// The folder with the library that it needs.
-    libraries: PathBuf,
-}
-
-impl Strip {
-    fn find() -> Result<Self> {
-        let sysroot = PathBuf::from(tools::text_of(rustc().args(["--print", "sysroot"]))?);
-        let libraries = PathBuf::from(tools::text_of(rustc().args(["--print", "target-libdir"]))?);
-        let program = libraries.with_file_name("bin").join("rust-objcopy");
-        Ok(Self { program, libraries: sysroot.join("lib") })
-    }
-
-    fn run(&self, from: &Path, to: &Path) -> Result<()> {
-        let mut command = Command::new(&self.program);
-        command.env("LD_LIBRARY_PATH", &self.libraries).arg("--strip-all").arg(from).arg(to);
-        tools::run(&mut command).with_context(|| format!("strip {}", from.display())).map(drop)
-    }
-}
-
-fn rustc() -> Command {
-    Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
 }
