@@ -1,7 +1,7 @@
 //! `bench large`: a cluster with much data and many connections, during each kind of background work.
 //!
 //! ```text
-//! fill ─► requests ─► leases ─► backup ─► hash ─► scheduled-backup ─► scrub ─► restart ─► compaction ─► new-member ─► defrag
+//! fill ─► requests ─► leases ─► backup ─► hash ─► scheduled-backup ─► restore ─► scrub ─► restart ─► compaction ─► new-member ─► defrag
 //! ```
 //!
 //! The [`fill`] creates one of the [`objects`] for every 3,000 bytes of the requested size, and ages the file. [`steps`] run beside puts of
@@ -89,7 +89,9 @@ impl Arguments {
     }
 
     fn selects(&self, step: Step) -> bool {
-        self.steps.is_empty() || self.steps.contains(&step)
+        self.steps.is_empty()
+            || self.steps.contains(&step)
+            || (step == Step::ScheduledBackup && self.selects(Step::Restore))
     }
 }
 
@@ -106,6 +108,8 @@ enum Step {
     Hash,
     /// `etcdctl snapshot create`, into a folder. Only retcd has it.
     ScheduledBackup,
+    /// `etcdutl snapshot restore` of that backup, to the members' disk. It implies `scheduled-backup`.
+    Restore,
     /// A restart with scrubbing, until the pages are checked. Only retcd has it.
     Scrub,
     /// Two restarts, with and without the database in the page cache.

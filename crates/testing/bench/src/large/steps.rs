@@ -187,6 +187,7 @@ impl<'a> Run<'a> {
                 self.beside_puts("HashKV", rate, async |_| hash.await).await
             }
             Step::ScheduledBackup => self.scheduled_backup().await,
+            Step::Restore => self.restore().await,
             Step::Defrag => {
                 let pid = self.node().pid().context("the leader has exited")?;
                 let defragment = timed(async {
@@ -433,12 +434,35 @@ impl<'a> Run<'a> {
         }
         let mut create = Command::new(self.kind.etcd.with_file_name("etcdctl"));
         create.args(["--endpoints", &endpoint(self.node()), "snapshot", "create"]);
-        let backup = timed(async {
-            let output = tokio::task::spawn_blocking(move || create.output()).await??;
-            ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-            Ok(())
-        });
+        let backup = timed(output_of(create));
         self.beside_puts("scheduled backup", self.arguments.rate, async |_| backup.await).await?;
+        self.settle().await
+    }
+
+    async fn restore(&mut self) -> Result<()> {
+        if !is_retcd(&self.kind)? {
+            return Ok(());
+        }
+        let (etcdutl, folder) = (self.kind.etcd.with_file_name("etcdutl"), self.cluster.folder());
+        let (mut restore, target) = (Command::new(&etcdutl), folder.join("restored"));
+        restore
+            .args(["snapshot", "restore", "--data-dir"])
+            .arg(&target)
+            .arg(folder.join("backups"));
+        let restore = timed(output_of(restore));
+        self.beside_puts("restore", self.arguments.rate, async |_| restore.await).await?;
+
+        let mut status = Command::new(etcdutl);
+        // From 3.6 on, this counts keys instead of revisions.
+        status
+            .env("ETCD_EMULATED_VERSION", "3.7")
+            .args(["snapshot", "status"])
+            .arg(target.join("member/snap/db"));
+        let status = output_of(status).await?;
+        let keys: usize =
+            status.split(", ").nth(2).context("the status has no key count")?.parse()?;
+        ensure!(keys >= self.keys, "the restored database has {keys} of {} keys", self.keys);
+        std::fs::remove_dir_all(target)?;
         self.settle().await
     }
 
@@ -509,6 +533,12 @@ impl<'a> Run<'a> {
 fn is_retcd(kind: &Kind) -> Result<bool> {
     let version = Command::new(&kind.etcd).arg("--version").output()?;
     Ok(String::from_utf8_lossy(&version.stdout).contains("retcd"))
+}
+
+async fn output_of(mut command: Command) -> Result<String> {
+    let output = tokio::task::spawn_blocking(move || command.output()).await??;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 fn pids(cluster: &Cluster) -> Vec<u32> {
