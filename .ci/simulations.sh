@@ -11,11 +11,10 @@ require_count() {
 # Simulates power failures at every file operation: of a whole member, and of the WAL, the database and the backend alone.
 # Usage: simulate_power_failures MEMBER_REOPENINGS WAL_REOPENINGS
 simulate_power_failures() {
-    local reopenings=$(($1 / scale))
-    SIM_CRASH_REOPENINGS=$reopenings WAL_CRASH_REOPENINGS=$(($2 / scale)) \
+    SIM_CRASH_REOPENINGS=$1 WAL_CRASH_REOPENINGS=$2 \
         BOLT_CRASH_IMAGES="${BOLT_CRASH_IMAGES:-16}" BACKEND_CRASH_IMAGES="${BACKEND_CRASH_IMAGES:-16}" \
         integration_tests crash:: | tee "$scratch/cuts.log"
-    require_count $reopenings 'reopenings|images reopened' "$scratch/cuts.log"
+    require_count "$1" 'reopenings|images reopened' "$scratch/cuts.log"
 }
 
 # Simulates raft groups and clusters. Half of the seeds are fixed, and half derive from the commit hash. From 1,000 and 400 seeds on,

@@ -1,4 +1,4 @@
-# Runs .ci/long every week. Each step gets its own job, because a job may take at most six hours, and so that a failure hides no other.
+# Runs .ci/long every week, with the full counts. Each step gets its own job, because a job may take at most six hours.
 name: long
 
 on:
@@ -49,11 +49,10 @@ jobs:
           init-shell: none
       # This limit leaves time to upload the logs.
       - timeout-minutes: 330
-        run: .ci/container .ci/long "$SETUP" "$STEP"
+        run: .ci/container .ci/long "$STEP"
         env:
           MICROMAMBA: ${{ runner.temp }}/micromamba
-          # `advisories` needs no build, and must not fail because of one.
-          SETUP: ${{ matrix.step == 'advisories' && 'tools' || 'setup' }}
+          RETCD_CI_FULL: "1"
           STEP: ${{ matrix.step }}
       # The files belong to root, and data directories are private.
       - if: failure()
