@@ -15,7 +15,7 @@ step_scripts() {
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
     conda_install ruff ruff
-    local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page,book,arm64}/run) path
+    local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page,book,arm64,mutants}/run) path
     typed+=(tests/manual tests/manual/run tests/kubernetes/image.py packaging/book/preprocess.py tests/benchmarks/occupancy)
     "${ruff[@]}" tests/kubernetes/{run,*.py} "${typed[@]}"
     "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py
