@@ -18,14 +18,24 @@ jobs:
           persist-credentials: false
       - name: Install the toolchain and rpmbuild
         run: |
-          rustup toolchain install 1.95 --profile minimal --component llvm-tools
+          rustup toolchain install 1.95 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
           rustup default 1.95
           sudo apt-get -q update
-          sudo apt-get -q install -y --no-install-recommends rpm
+          sudo apt-get -q install -y --no-install-recommends rpm gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
       - name: Record a PGO profile
         run: cargo xtask pgo
       - name: Build the packages
         run: cargo xtask dist --pgo target/etcd.profdata
+      - name: Build those for arm64, and the image index
+        env:
+          CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER: aarch64-linux-gnu-gcc
+        run: |
+          cargo xtask dist --target aarch64-unknown-linux-gnu
+          cargo xtask image-index
+          mkdir target/upload
+          # Both architectures have the same chart.
+          find target/packages -type f ! -name SHA256SUMS -exec cp {} target/upload \;
+          cd target/upload && sha256sum -- * >SHA256SUMS
       - name: Check that the archive and the images have the tag's version
         run: |
           for ending in tar.gz oci.tar all-images.tar; do
@@ -39,7 +49,7 @@ jobs:
       - uses: actions/upload-artifact@v4
         with:
           name: packages
-          path: target/packages/linux-amd64/
+          path: target/upload/
           if-no-files-found: error
 
   # A separate job, so that build scripts of dependencies never run with write permission.
