@@ -212,7 +212,7 @@ pub(super) async fn ask_version(
     for url in other_urls(config) {
         let url = url.to_string();
         if let Ok(answer) = client.get(&url, "/version", JOIN_LIMIT).await {
-            clusters.extend(answers::cluster_version(&answer.body));
+            clusters.extend(expected_version(&answer.body, config.emulated_version));
         }
         // This answer is linearizable, so one is enough.
         if is_downgrading.is_none()
@@ -223,6 +223,15 @@ pub(super) async fn ask_version(
         }
     }
     choose_version(&clusters, is_downgrading.unwrap_or(false), config.emulated_version)
+}
+
+/// Returns the cluster version in a response to `/version`. An undecided cluster is going to get the lowest version of its members, so
+/// a member that was not asked for another takes that of its peer.
+fn expected_version(body: &[u8], asked: Option<Version>) -> Option<Version> {
+    match answers::cluster_version(body)? {
+        cluster if cluster.is_decided() || asked.is_some() => Some(cluster),
+        _ => answers::server_version(body).map(Version::of_cluster),
+    }
 }
 
 /// Chooses the version to emulate, from the cluster versions that the members report and from `--emulated-version`.
@@ -285,6 +294,16 @@ mod tests {
         check(&[v5, v6], false, Some(V3_5), Err("cluster version 3.6.0, this member 3.5.37"));
         check(&[Version::v3(8, 0)], false, None, Err("cluster version 3.8.0, and retcd supports"));
         check(&[], false, None, Err("no member reports"));
+    }
+
+    #[test]
+    fn member_join_neither_lowers_an_undecided_cluster_nor_raises_a_decided_one() {
+        for (cluster, asked, own) in
+            [("3.0.0", None, V3_6), ("3.0.0", Some(V3_5), V3_5), ("3.5.0", None, V3_5)]
+        {
+            let body = format!(r#"{{"etcdserver":"3.6.1","etcdcluster":"{cluster}"}}"#);
+            check(&[expected_version(body.as_bytes(), asked).unwrap()], false, asked, Ok(own));
+        }
     }
 
     #[test]
