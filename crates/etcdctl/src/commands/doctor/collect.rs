@@ -110,6 +110,7 @@ pub(super) async fn diagnose(globals: &Globals) -> (Cluster, Diagnosis) {
     cluster.is_list_guessed = newest.members.is_empty();
     cluster.committed_before =
         first.responses().map(|(_, found)| found.facts.commit_index).max().unwrap_or(0);
+    cluster.revision_before = first.responses().filter_map(|(_, found)| found.facts.revision).max();
 
     tokio::time::sleep(ROUND_PAUSE).await;
     let second = Round::ask(globals, second_endpoints(&list, &first), &newest.cluster_id).await;

@@ -36,26 +36,43 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     }
     let is_explained =
         cluster.known().any(|(_, facts)| has(facts, "digest") || has(facts, "quarantine"));
-    let reporters: Vec<&Member> =
-        cluster.known().filter(|(_, facts)| has(facts, HASH)).map(|(member, _)| member).collect();
-    if !reporters.is_empty() && !is_explained {
-        let copies = match labels(
-            cluster.known().filter(|(_, facts)| facts.is_unconfirmed).map(|(member, _)| member),
-        ) {
-            none if none.is_empty() => none,
-            names => format!("; unconfirmed databases, which may be copies: {names}"),
-        };
+    if !is_explained
+        && let Some(evidence) = hashes_differ(cluster).or_else(|| revisions_differ(cluster))
+    {
         out.found(
             (Check::Damage, Critical),
             None,
             "the members had different data at the last comparison".to_owned(),
-            format!("reported by {}, whose own data may be right{copies}", labels(reporters)),
+            evidence,
             (
                 "Find out which data is right before you replace a member: a majority can be copies of one damaged member. To compare them",
                 cluster.hash_command(),
             ),
         );
     }
+}
+
+fn hashes_differ(cluster: &Cluster) -> Option<String> {
+    let named = |is_named: fn(&Facts) -> bool| {
+        labels(cluster.known().filter(|(_, facts)| is_named(facts)).map(|(member, _)| member))
+    };
+    let reporters = named(|facts| has(facts, HASH));
+    let copies = match named(|facts| facts.is_unconfirmed) {
+        none if none.is_empty() => none,
+        names => format!("; unconfirmed databases, which may be copies: {names}"),
+    };
+    (!reporters.is_empty())
+        .then(|| format!("reported by {reporters}, whose own data may be right{copies}"))
+}
+
+/// Finds a member that was left out of a restore, for example. It has the same log as the others, on top of other data.
+fn revisions_differ(cluster: &Cluster) -> Option<String> {
+    let expected = cluster.revision_before?;
+    cluster.known().find_map(|(member, facts)| {
+        let (name, own) = (member.label(), facts.revision?);
+        (facts.applied_index >= cluster.committed_before && own < expected && !is_damaged(facts))
+            .then(|| format!("{name} has revision {own}, but the same entries have taken another member to {expected}"))
+    })
 }
 
 pub(super) fn is_damaged(facts: &Facts) -> bool {

@@ -25,6 +25,8 @@ pub struct Cluster {
     pub members: Vec<Member>,
     /// The highest commit index at least a second before the facts were read. A member that has not applied it lags.
     pub committed_before: u64,
+    /// The highest revision at that time, if it is known.
+    pub revision_before: Option<i64>,
     /// Whether the members come from the metrics, which keep removed members and do not mark learners.
     pub is_list_guessed: bool,
     /// The caller's settings, for the printed commands.

@@ -54,6 +54,22 @@ fn http_listener_beside_certificates_is_reported() {
 }
 
 #[test]
+fn lower_revision_is_a_difference_only_after_the_same_entries() {
+    for (applied, revision, expected) in
+        [(9, 5, None), (9, 4, Some("damage")), (8, 4, Some("lagging-member"))]
+    {
+        let mut cluster = Cluster { committed_before: 9, revision_before: Some(5), ..healthy() };
+        for (member, state) in
+            cluster.members.iter_mut().zip([(applied, revision), (9, 5), (10, 6)])
+        {
+            let facts = member.facts.as_mut().unwrap();
+            (facts.applied_index, facts.revision) = (state.0, Some(state.1));
+        }
+        assert_eq!(diagnose(&cluster).findings.first().map(|found| found.check.name()), expected);
+    }
+}
+
+#[test]
 fn refused_reload_is_reported() {
     assert_eq!(findings(|facts| facts.has_refused_reload = true), ["restart a"]);
 }
