@@ -41,11 +41,18 @@ jobs:
           for ending in tar.gz oci.tar all-images.tar; do
             test -f "target/packages/linux-amd64/etcd-$GITHUB_REF_NAME-linux-amd64.$ending"
           done
-      - name: Check that etcd names the tag's commit
+      - name: Check that etcd names the tag's commit, and accepts a write
         run: |
-          name=etcd-$GITHUB_REF_NAME-linux-amd64
-          tar -xzf "target/packages/linux-amd64/$name.tar.gz" -C "$RUNNER_TEMP"
-          "$RUNNER_TEMP/$name/etcd" --version | grep -Fx "Git SHA: $(git rev-parse HEAD | cut -c-12)"
+          for architecture in amd64 arm64; do
+            name=etcd-$GITHUB_REF_NAME-linux-$architecture
+            tar -xzf "target/upload/$name.tar.gz" -C "$RUNNER_TEMP"
+            [ $architecture = amd64 ] && runner="env" || runner=qemu-aarch64
+            $runner "$RUNNER_TEMP/$name/etcd" --version | grep -Fx "Git SHA: $(git rev-parse HEAD | cut -c-12)"
+            $runner "$RUNNER_TEMP/$name/etcd" --data-dir "$RUNNER_TEMP/$name/data" &
+            $runner "$RUNNER_TEMP/$name/etcdctl" --dial-timeout 60s --command-timeout 60s put key value
+            kill $!
+            wait
+          done
       - uses: actions/upload-artifact@v4
         with:
           name: packages

@@ -24,8 +24,7 @@ const GLIBC_LICENCE: &str = include_str!("../../../packaging/LGPL-2.1.txt");
 
 /// The C library of the programs.
 pub(super) struct Glibc {
-    /// `None` in a cross build, which does not link this machine's library.
-    version: Option<String>,
+    version: String,
 }
 
 impl Glibc {
@@ -34,35 +33,39 @@ impl Glibc {
         if !target.ends_with("-gnu") {
             return Ok(None);
         }
-        if !target.starts_with(std::env::consts::ARCH) {
-            return Ok(Some(Self { version: None }));
-        }
-        let name = tools::text_of(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
-        let version = name.strip_prefix("glibc ").context("getconf names no version of glibc")?;
-        Ok(Some(Self { version: Some(version.to_owned()) }))
+        let compiler = match target.starts_with(std::env::consts::ARCH) {
+            true => "cc".to_owned(),
+            false => format!("{}-gcc", target.replace("-unknown", "")),
+        };
+        let macros = tools::text_of(Command::new(compiler).args([
+            "-dM",
+            "-E",
+            "-include",
+            "features.h",
+            "-xc",
+            "/dev/null",
+        ]))?;
+        let minor = macros.lines().find_map(|line| line.strip_prefix("#define __GLIBC_MINOR__ "));
+        Ok(Some(Self {
+            version: format!("2.{}", minor.context("the C compiler names no version of glibc")?),
+        }))
     }
 
     fn component(&self) -> Value {
-        let mut component = json!({
+        json!({
             "type": "library",
             "bom-ref": "glibc",
             "name": "glibc",
             "description": GLIBC_DESCRIPTION,
             "licenses": [{ "expression": "LGPL-2.1-or-later" }],
             "externalReferences": [{ "type": "website", "url": GLIBC_SOURCE }],
-        });
-        if let Some(version) = &self.version {
-            component["version"] = version.as_str().into();
-            component["purl"] = format!("pkg:generic/glibc@{version}").into();
-        }
-        component
+            "version": self.version,
+            "purl": format!("pkg:generic/glibc@{}", self.version),
+        })
     }
 
     fn name(&self) -> String {
-        match &self.version {
-            Some(version) => format!("glibc {version}"),
-            None => "glibc".to_owned(),
-        }
+        format!("glibc {}", self.version)
     }
 }
 
@@ -205,7 +208,7 @@ mod tests {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
         let metadata = Metadata::read(root).unwrap();
         let release = Release::read(root, "x86_64-unknown-linux-gnu").unwrap();
-        let glibc = Glibc { version: Some("2.36".to_owned()) };
+        let glibc = Glibc { version: "2.36".to_owned() };
         let bill = write(&metadata, &release, PROGRAMS, Some(&glibc), &[]).unwrap();
         let bill: Value = serde_json::from_str(&bill).unwrap();
         let names: Vec<&str> = bill["components"]
