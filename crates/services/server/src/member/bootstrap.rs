@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ::bootstrap::Error::{ForcedWithoutEntries, LogBehindDatabase};
 use ::bootstrap::{Beginning, Dirs, FoundingOptions, Member, Options, Origin, Prepared};
 use ids::MemberId;
 use machine::Quota;
@@ -137,6 +138,17 @@ pub(crate) fn open(
     // The version of an existing directory is only known after it is open.
     let version = prepared.as_ref().map_or(asked, Prepared::version);
     log_format::start(config, version, has_begun);
+    if let Err(StartError::Open(
+        LogBehindDatabase { last, applied, .. } | ForcedWithoutEntries { last, applied, .. },
+    )) = &prepared
+        && config.force_new_cluster
+    {
+        tracing::error!(
+            adjusted_commit_index = applied,
+            last_wal_entry_index = last,
+            "adjusted commit index is ahead of the last WAL entry"
+        );
+    }
     let prepared = prepared?;
     if config.v2 == V2Api::Served && !version.has_v2() {
         if !config.v2_is_optional {
