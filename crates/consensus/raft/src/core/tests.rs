@@ -109,6 +109,7 @@ fn bootstrap_adds_each_founding_member() {
     // id 0, AddNode, node 2, context {2}: the bytes that every founding member of an etcd 3.5 cluster writes.
     assert_eq!(entries[1].data, b"\x08\x00\x10\x00\x18\x02\x22\x03{2}"[..]);
     assert_eq!((entries[1].term, entries[1].index), (Term(1), LogIndex(2)));
+    assert_eq!(crate::codec::without_zero_id(&entries[1].data), entries[1].data[2..], "as in 3.7");
 
     let mut core = Core::new(config(1), MemoryStorage::new()).unwrap();
     assert!(core.bootstrap(&[]).is_err());
@@ -304,4 +305,104 @@ fn follower_responds_to_an_empty_append_unless_it_raises_the_commit_index() {
     assert_eq!(responses(8, 7), 0);
     assert_eq!(responses(8, 7), 1, "a repeated probe");
     assert_eq!(responses(9, 9), 1, "a rejection");
+}
+
+fn heartbeat() -> Body {
+    Body::Heartbeat { commit: LogIndex(6), context: Bytes::new() }
+}
+
+fn change(core: &mut Core<MemoryStorage>, kind: ConfChangeKind, id: u64) {
+    let changes = vec![ConfChangeSingle { kind, node_id: NodeId(id) }];
+    let change = ConfChangeV2 { transition: Transition::Auto, changes, context: Bytes::new() };
+    core.apply_conf_change(&change).unwrap();
+}
+
+/// Completes the next write.
+fn persist(core: &mut Core<MemoryStorage>) {
+    let append = core.ready().append.unwrap();
+    core.storage_mut().append(append.entries);
+    core.persisted(append.done);
+}
+
+#[test]
+fn learner_forgets_a_silent_leader() {
+    let mut core = Core::new(config(1), storage()).unwrap();
+    change(&mut core, ConfChangeKind::AddLearnerNode, 1);
+    receive(&mut core, 2, 1, heartbeat());
+    (0..9).for_each(|_| core.tick());
+    assert_eq!(core.leader, NodeId(2));
+    (9..20).for_each(|_| core.tick());
+    assert_eq!((core.leader, core.role()), (NodeId::NONE, Role::Follower));
+}
+
+#[test]
+fn pre_vote_for_a_term_is_refused_after_a_vote_in_it() {
+    let mut core = Core::new(config(1), storage()).unwrap();
+    let request = crate::message::VoteRequest { last: core.log.last_id(), transfer: false };
+    for (term, reject) in [(1, true), (2, false)] {
+        receive(&mut core, 3, term, Body::PreVote(request));
+        let response = core.messages.pop().or_else(|| core.after_append.pop()).unwrap();
+        assert_eq!(response.body, Body::PreVoteResponse { reject });
+    }
+}
+
+#[test]
+fn follower_campaigns_for_a_shorter_log_only_if_its_leader_is_silent_too() {
+    for (silent_ticks, role) in [(9, Role::Follower), (10, Role::PreCandidate)] {
+        let mut core = Core::new(Config { check_quorum: false, ..config(1) }, storage()).unwrap();
+        receive(&mut core, 2, 1, heartbeat());
+        core.set_election_timeout(19);
+        (0..silent_ticks).for_each(|_| core.tick());
+        let last = crate::EntryId { term: Term(1), index: LogIndex(7) };
+        receive(
+            &mut core,
+            3,
+            2,
+            Body::PreVote(crate::message::VoteRequest { last, transfer: false }),
+        );
+        assert_eq!(core.role(), role);
+    }
+}
+
+/// The read waits for the first commit of the term, or for a quorum's confirmation.
+#[test]
+fn waiting_read_is_answered_when_the_silent_voters_are_removed() {
+    for has_committed in [false, true] {
+        let mut core = leader();
+        persist(&mut core);
+        if has_committed {
+            receive(&mut core, 2, 2, Body::AppendResponse { index: LogIndex(9), rejection: None });
+        }
+        core.read_index(Bytes::from_static(b"read"));
+        change(&mut core, ConfChangeKind::RemoveNode, 2);
+        assert!(core.read_states.is_empty());
+        change(&mut core, ConfChangeKind::RemoveNode, 3);
+        let indexes: Vec<_> = core.ready().read_states.iter().map(|read| read.index).collect();
+        assert_eq!(indexes, [LogIndex(9)], "{has_committed}");
+    }
+}
+
+#[test]
+fn many_entries_survive_the_completion_of_an_earlier_write() {
+    let mut core = Core::new(config(1), storage()).unwrap();
+    let append = |core: &mut Core<MemoryStorage>, count: u64| {
+        let prev = core.log.last_id();
+        let entry = |index| Entry {
+            term: Term(1),
+            index: LogIndex(prev.index.0 + index),
+            ..Entry::default()
+        };
+        receive(
+            core,
+            2,
+            1,
+            Body::Append { prev, entries: (1..=count).map(entry).collect(), commit: LogIndex(6) },
+        );
+    };
+    append(&mut core, 1);
+    let first = core.ready().append.unwrap();
+    append(&mut core, 10_000);
+    core.storage_mut().append(first.entries);
+    core.persisted(first.done);
+    assert_eq!(core.ready().append.unwrap().entries.len(), 10_000);
 }
