@@ -4,7 +4,7 @@
 //! fill ─► each round, on each server: update a fifth of the keys ─► compaction ─► save ─► save to disk ─► backup ─► defragmentation
 //! ```
 //!
-//! A [control](crate::control) syncs a file beside the member. A pause that it shares is a stall of the disk or the machine, although
+//! A [control] syncs a file beside the member. A pause that it shares is a stall of the disk or the machine, although
 //! the job may have provoked it. Latencies count until the job's files are freed. The command fails if a put fails.
 
 use std::fs::File;
