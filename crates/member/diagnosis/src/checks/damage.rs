@@ -53,26 +53,31 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
 }
 
 fn hashes_differ(cluster: &Cluster) -> Option<String> {
-    let named = |is_named: fn(&Facts) -> bool| {
-        labels(cluster.known().filter(|(_, facts)| is_named(facts)).map(|(member, _)| member))
-    };
-    let reporters = named(|facts| has(facts, HASH));
-    let copies = match named(|facts| facts.is_unconfirmed) {
-        none if none.is_empty() => none,
-        names => format!("; unconfirmed databases, which may be copies: {names}"),
-    };
-    (!reporters.is_empty())
-        .then(|| format!("reported by {reporters}, whose own data may be right{copies}"))
+    let reporters = labels_of(cluster, |facts| has(facts, HASH))?;
+    let copies = labels_of(cluster, |facts| facts.is_unconfirmed).map_or(String::new(), |names| {
+        format!("; unconfirmed databases, which may be copies: {names}")
+    });
+    Some(format!("reported by {reporters}, whose own data may be right{copies}"))
 }
 
 /// Finds a member that was left out of a restore, for example. It has the same log as the others, on top of other data.
 fn revisions_differ(cluster: &Cluster) -> Option<String> {
     let expected = cluster.revision_before?;
-    cluster.known().find_map(|(member, facts)| {
-        let (name, own) = (member.label(), facts.revision?);
-        (facts.applied_index >= cluster.committed_before && own < expected && !is_damaged(facts))
-            .then(|| format!("{name} has revision {own}, but the same entries have taken another member to {expected}"))
-    })
+    let is_short = |facts: &Facts| {
+        facts.applied_index >= cluster.committed_before
+            && facts.revision.is_some_and(|own| own < expected)
+            && !is_damaged(facts)
+    };
+    let names = labels_of(cluster, is_short)?;
+    Some(format!(
+        "revision {expected} is missing on {names}, after the same entries. A restore may have left out a member"
+    ))
+}
+
+/// Returns `None` if no member matches.
+fn labels_of(cluster: &Cluster, matches: impl Fn(&Facts) -> bool) -> Option<String> {
+    let members = cluster.known().filter(|(_, facts)| matches(facts)).map(|(member, _)| member);
+    Some(labels(members)).filter(|names| !names.is_empty())
 }
 
 pub(super) fn is_damaged(facts: &Facts) -> bool {
