@@ -406,3 +406,44 @@ fn many_entries_survive_the_completion_of_an_earlier_write() {
     core.persisted(first.done);
     assert_eq!(core.ready().append.unwrap().entries.len(), 10_000);
 }
+
+#[test]
+fn repair_sends_the_applied_state_and_outlasts_an_idle_cluster() {
+    let mut core = leader();
+    core.config.check_quorum = false;
+    core.repair(NodeId(2));
+    persist(&mut core);
+    receive(&mut core, 3, 2, Body::AppendResponse { index: LogIndex(10), rejection: None });
+    let applied = core.ready().apply.unwrap().done;
+    core.applied(applied);
+    (0..50).for_each(|_| core.tick());
+    let mut expected = snapshot(10, &[1, 2, 3]);
+    expected.metadata.term = Term(2);
+    let expected = Body::Snapshot(Box::new(expected));
+    assert_eq!(core.messages.iter().filter(|sent| sent.body == expected).count(), 1);
+    assert_eq!(core.tracker.progress[&NodeId(2)].state, crate::ProgressState::Snapshot);
+}
+
+#[test]
+fn leader_awaits_its_own_write_only_behind_a_follower() {
+    let mut core = leader();
+    persist(&mut core);
+    receive(&mut core, 2, 2, Body::AppendResponse { index: LogIndex(9), rejection: None });
+    core.propose(Bytes::from_static(b"put")).unwrap();
+    let _ = core.ready();
+    assert!(!core.awaits_persisted());
+    receive(&mut core, 2, 2, Body::AppendResponse { index: LogIndex(10), rejection: None });
+    assert!(core.awaits_persisted());
+}
+
+#[test]
+fn only_a_granted_vote_that_comes_late_extends_the_next_election() {
+    for reject in [true, false] {
+        let mut core = Core::new(Config { pre_vote: false, ..config(1) }, storage()).unwrap();
+        receive(&mut core, 2, 1, Body::VoteResponse { reject });
+        core.campaign();
+        let timeout = core.election_timeout;
+        persist(&mut core);
+        assert_eq!(core.election_timeout == timeout, reject);
+    }
+}
