@@ -58,7 +58,7 @@ record_step() {
     [ "$(describe_tree)" = "$tree" ] || fail "$step: the checkout has changed during the run: $(git status --short)"
     # With a new seed, a failure could vanish without a fix.
     IFS='|' read -r _ _ previous _ _ _ previous_seed _ <<<"$(latest_result "$step")"
-    [[ $previous != " failed"* && $previous != " unfinished"* ]] || seed=${RETCD_CI_SEED:-${previous_seed// /}}
+    [[ $previous == " passed"* || $previous == " not run"* ]] || seed=${RETCD_CI_SEED:-${previous_seed// /}}
     [[ $previous != " failed"* || ! -f $log ]] || mv "$log" "$logs/$step.failed.log"
     echo "| $step | unfinished | $tree | | | $seed |" >>"$results"
     echo "$(date +%T) $step: see $log"

@@ -26,9 +26,9 @@ pub(crate) struct Arguments {
     /// Tests that run at the same time.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
-    /// Tests whose name contains one of these run after all others, one at a time, because they measure time.
-    #[arg(long, value_delimiter = ',', default_value = "TestWatchDelay")]
-    alone: Vec<String>,
+    /// Tests whose name contains one of these are left out.
+    #[arg(long, value_delimiter = ',')]
+    skip: Vec<String>,
     /// Timeout of a test, in seconds.
     #[arg(long, default_value_t = 300)]
     timeout: u64,
@@ -73,7 +73,7 @@ pub(crate) fn run(arguments: &Arguments, subject: &Programs) -> Result<()> {
         filter: arguments.filter.clone(),
         one_in: arguments.one_in,
         jobs: arguments.jobs,
-        alone: arguments.alone.clone(),
+        skip: arguments.skip.clone(),
         timeout: Duration::from_secs(arguments.timeout),
         logs: arguments.logs.clone(),
     };

@@ -44,8 +44,8 @@ pub struct Options {
     pub one_in: NonZeroUsize,
     /// Number of tests that run at the same time.
     pub jobs: usize,
-    /// Parts of the names of tests that measure time. These tests run after all others, one at a time.
-    pub alone: Vec<String>,
+    /// Tests whose name contains one of these are left out.
+    pub skip: Vec<String>,
     /// Time limit of a test.
     pub timeout: Duration,
     /// Folder for the output of each test.
@@ -68,26 +68,12 @@ pub fn run(
             let tests = suite.tests(package)?;
             let chosen = tests
                 .into_iter()
-                .filter(|test| options.filter.is_empty() || is_named(test, &options.filter));
+                .filter(|test| options.filter.is_empty() || is_named(test, &options.filter))
+                .filter(|test| !is_named(test, &options.skip));
             wanted.extend(chosen.step_by(options.one_in.get()).map(|test| (suite, package, test)));
         }
     }
-    let (alone, together): (Vec<_>, Vec<_>) =
-        wanted.into_iter().partition(|(_, _, test)| is_named(test, &options.alone));
     let report = Mutex::new(Report::default());
-    run_all(&together, options.jobs, options, on_end, &report)?;
-    run_all(&alone, 1, options, on_end, &report)?;
-    report.into_inner().map_err(|_| anyhow::anyhow!("a worker has panicked"))
-}
-
-/// Runs some of the tests, `jobs` at a time.
-fn run_all(
-    wanted: &[(&Suite, Package, String)],
-    jobs: usize,
-    options: &Options,
-    on_end: &(dyn Fn(&Suite, Package, &Outcome) + Sync),
-    report: &Mutex<Report>,
-) -> Result<()> {
     let next = AtomicUsize::new(0);
     let work = || -> Result<()> {
         while let Some((suite, package, test)) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -101,11 +87,12 @@ fn run_all(
         Ok(())
     };
     std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
+        let workers: Vec<_> = (0..options.jobs.max(1)).map(|_| scope.spawn(work)).collect();
         workers.into_iter().try_for_each(|worker| {
             worker.join().map_err(|_| anyhow::anyhow!("a worker has panicked"))?
         })
-    })
+    })?;
+    report.into_inner().map_err(|_| anyhow::anyhow!("a worker has panicked"))
 }
 
 fn run_one(suite: &Suite, package: Package, test: &str, options: &Options) -> Result<Outcome> {
