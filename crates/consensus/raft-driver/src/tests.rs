@@ -240,3 +240,22 @@ fn snapshot_within_a_batch_keeps_all_entries_of_the_batch() {
     assert_eq!(storage.snapshot().unwrap().metadata.index, second);
     assert!(storage.first_index() <= first, "{} is gone", first);
 }
+
+#[test]
+fn leader_is_full_until_its_proposals_are_applied() {
+    let (mut replica, _) = lead();
+    replica.limits.proposed_bytes = 1000;
+    for (number, is_full) in [(1, false), (2, true)] {
+        let data = Bytes::from(vec![1; 700]);
+        replica.handle(Input::Propose(Proposal { data, ..proposal(number) }), &mut Vec::new());
+        assert_eq!(replica.is_full(), is_full);
+    }
+    settle(&mut replica, &mut Vec::new(), &mut Vec::new());
+    assert!(!replica.is_full());
+}
+
+#[test]
+fn leader_has_room_for_the_waiting_proposals_of_all_members() {
+    let limits = Limits::DEFAULT;
+    assert!((1..=7).all(|members| limits.waiting_bytes(members) > members * limits.proposed_bytes));
+}

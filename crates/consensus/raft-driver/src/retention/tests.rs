@@ -579,3 +579,22 @@ fn leadership_is_not_transferred_to_a_follower_that_has_just_stopped() {
         }
     }
 }
+
+#[test]
+fn only_the_follower_that_missed_a_write_lacks_entries() {
+    let mut group = Group::new();
+    group.disconnected.insert(3);
+    group.write(1);
+    assert_eq!([2, 3].map(|id| group.leader().lacks_entries(NodeId(id))), [false, true]);
+}
+
+#[test]
+fn only_the_leader_repairs_and_one_member_at_a_time() {
+    let mut group = Group::new();
+    for (from, to) in [(2, 3), (LEADER, 2), (LEADER, 3)] {
+        group.take_input(from, Input::Repair { to: NodeId(to), keeps_log: true });
+    }
+    let sent: Vec<_> =
+        group.requested_snapshots.iter().map(|sent| (sent.from.0, sent.to.0)).collect();
+    assert_eq!(sent, [(LEADER, 2)]);
+}

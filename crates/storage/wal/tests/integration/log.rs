@@ -764,3 +764,41 @@ fn purged_segments_are_freed_in_steps_unless_they_have_a_hard_link() {
     assert!(!purged[1].shrink(1500).unwrap(), "the purge has not freed the segment");
     assert!(purged[1].shrink(1500).unwrap());
 }
+
+#[test]
+fn sync_markers_tell_a_lost_sector_from_a_torn_write() {
+    for has_markers in [false, true] {
+        let disk = SimDisk::new();
+        let mut log = create(&disk);
+        if has_markers {
+            log.enable_sync_markers(7);
+        }
+        append(&mut log, 1..=4);
+        drop(log);
+        let segment =
+            disk.dir().subdir("wal").unwrap().open(&segments(&disk.dir())[0], OpenMode::ReadWrite);
+        segment.unwrap().write_at(&[0; 512], 512).unwrap();
+        let entries = open(&disk).map(|(_, recovered)| recovered.entries.len());
+        assert_eq!(entries.ok(), (!has_markers).then_some(1));
+    }
+}
+
+#[test]
+fn last_segment_that_is_zeroed_after_its_first_record_is_damaged() {
+    let disk = SimDisk::new();
+    append(&mut create(&disk), 1..=8);
+    let (dir, last) = (disk.dir().subdir("wal").unwrap(), segments(&disk.dir()).pop().unwrap());
+    dir.open(&last, OpenMode::ReadWrite).unwrap().write_at(&[0; 1_984], 16).unwrap();
+    let error = open(&disk).map(drop).unwrap_err().to_string();
+    assert!(error.contains("the segment has no metadata record"), "{error}");
+}
+
+#[test]
+fn next_segment_never_takes_the_last_free_space() {
+    let (disk, options) = (SimDisk::new(), Options { segment_bytes: 64_000 });
+    let log = Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap();
+    for (free_bytes, fits) in [(64_999, false), (65_000, true)] {
+        disk.set_capacity(Some(disk.used_bytes() + free_bytes));
+        assert_eq!(log.preallocator().run().is_ok(), fits);
+    }
+}

@@ -83,3 +83,13 @@ fn scrub_ends_without_a_finding_while_segments_are_cut_and_purged() {
         assert!(pass(&scrubber, || ()).unwrap() > 0);
     }
 }
+
+#[test]
+fn only_a_request_replaces_the_segments_and_with_one_cut() {
+    let disk = SimDisk::new();
+    let (mut wal, scrubber, ..) = filled(&disk.dir());
+    assert_eq!(scrubber.replacement(), None);
+    scrubber.request_replacement();
+    append(&mut wal, 3);
+    assert_eq!(scrubber.replacement(), Some(wal::Replacement::Cut { seq: 4, index: 36 }));
+}
