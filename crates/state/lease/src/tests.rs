@@ -715,3 +715,12 @@ fn lessor_of_a_follower_schedules_no_expiry_and_no_checkpoint() {
     assert_eq!(w.lessor.expiry.len(), 0);
     assert_eq!(w.lessor.checkpoints.pop_due(at(10_000)), None);
 }
+
+#[test]
+fn lessor_has_a_term_only_while_it_is_the_primary() {
+    let mut w = primary();
+    w.lessor.demote();
+    assert_eq!(w.lessor.primary_term(), None);
+    w.lessor.promote(7, Duration::ZERO, at(1));
+    assert_eq!(w.lessor.primary_term(), Some(7));
+}

@@ -93,3 +93,16 @@ fn only_a_request_replaces_the_segments_and_with_one_cut() {
     append(&mut wal, 3);
     assert_eq!(scrubber.replacement(), Some(wal::Replacement::Cut { seq: 4, index: 36 }));
 }
+
+#[test]
+fn only_damage_in_the_newest_snapshot_file_is_a_finding() {
+    let disk = SimDisk::new();
+    for index in [1, 2] {
+        let mut snapshot = proto::raftpb::Snapshot::default();
+        (snapshot.metadata.term, snapshot.metadata.index) = (1, index);
+        wal::snap::save(&disk.dir(), &snapshot).unwrap();
+        wal::snap::check_newest(&disk.dir()).unwrap();
+        disk.flip_bit(&wal::snap::file_name(1, index), 9).unwrap();
+        wal::snap::check_newest(&disk.dir()).unwrap_err();
+    }
+}
