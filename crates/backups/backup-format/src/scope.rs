@@ -57,12 +57,13 @@ impl Catalog {
                 let nearest = self.newest_of_each_writer(count, |chain| {
                     target.compare(chain.manifest.first()).is_le()
                 });
-                [
-                    nearest,
-                    self.newest_of_each_writer(OPEN_LOGS, |_| true),
-                    unusable.rev().take(RECENT_CHAINS).collect(),
-                ]
-                .concat()
+                let newest = [nearest, self.newest_of_each_writer(OPEN_LOGS, |_| true)].concat();
+                // Only clocks order the chains that start at one index, so any of them may have the writes after an idle time.
+                let start = |chain: &Chain| (chain.timeline, chain.start().index);
+                let starts: BTreeSet<_> =
+                    newest.into_iter().filter_map(|id| self.chain(id)).map(start).collect();
+                let tied = self.chains.iter().filter(|chain| starts.contains(&start(chain)));
+                tied.map(Chain::id).chain(unusable.rev().take(RECENT_CHAINS)).collect()
             }
             Scope::Survey(cluster_id) => {
                 let is_own = |chain: &Chain| chain.manifest.cluster_id == cluster_id;

@@ -27,3 +27,24 @@ fn number_of_listed_logs_does_not_grow_with_the_archive() {
         overview.chains.iter().map(|chain| chain.log).eq(all.chains.iter().map(|chain| chain.log))
     );
 }
+
+#[test]
+fn restore_finds_the_writes_after_an_idle_time_whatever_the_clock_was() {
+    for seconds in [0, 50 * HOUR, 9999 * HOUR] {
+        let mut archive = Archive::default();
+        let mut ids =
+            Vec::from_iter((1..=12).map(|hour| archive.chain(1, point(5, 5, hour * HOUR), 1)));
+        ids.push(archive.chain(1, point(5, 5, seconds), 2));
+        for id in ids {
+            archive.record(id, 1, &Origin::default());
+        }
+        for target in [Target::Latest, Target::Revision(25), Target::Index(25)] {
+            let (catalog, _) = archive.list(Scope::Restore(target), at(99 * HOUR));
+            assert_eq!(
+                catalog.plan(target, None).unwrap().end().index,
+                25,
+                "{target}, {seconds} s"
+            );
+        }
+    }
+}
