@@ -102,7 +102,12 @@ impl World {
             Target::Revision(revision) => point.revision == revision,
             Target::Index(index) => point.index == index,
             Target::Time(time) => {
-                let earliest = Time::from_unix(time.to_unix() - TIME_ERROR_MAX);
+                // Without a log for that time, a backup dates the state. It has the time at which its commit has ended.
+                let has_log = catalog.chain(plan.last().chain).unwrap().end().time > time;
+                let commits = self.commits.iter().filter(|span| !has_log && span.contains(&time));
+                let earliest = commits
+                    .map(|span| *span.start())
+                    .fold(Time::from_unix(time.to_unix() - TIME_ERROR_MAX), Time::min);
                 (self.revision_at(earliest)..=self.revision_at(time)).contains(&point.revision)
             }
         };
