@@ -22,7 +22,7 @@ use crate::observe::log_format;
 use crate::observe::raft_log;
 use crate::tasks::corruption::InitialCheckError;
 
-/// The largest recommended quota: room for the 30 GB that `bench large` measures. etcd recommends 8 GiB.
+/// A larger quota gets a warning. etcd warns above 8 GiB, which leaves a database of 8 GB no room to grow.
 const QUOTA_BYTES_MAX: u64 = 40 << 30;
 
 /// Pause between two attempts to lock the database, as in bbolt.
