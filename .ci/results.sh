@@ -108,16 +108,22 @@ finish() {
 }
 
 record_schedule() {
-    local step stage lane lanes
+    local step stage lane lanes pid pids status=0
     exec 9>>"$results"
     flock --nonblock 9 || fail "another run is using $logs"
     tree=$(describe_tree)
     forward_signals 'echo "interrupted; run it again to continue"'
-    for step in "${setup[@]}"; do selected[$step]=${selected[$step]:-default}; done
+    # The setup always runs, because other commands also write to the target directory.
+    for step in "${setup[@]}"; do selected[$step]=named; done
     for stage in "${schedule[@]}"; do
         IFS='|' read -ra lanes <<<"$stage"
-        for lane in "${lanes[@]}"; do record_lane "$lane" & done
-        wait
+        pids=()
+        for lane in "${lanes[@]}"; do
+            record_lane "$lane" &
+            pids+=($!)
+        done
+        for pid in "${pids[@]}"; do wait "$pid" || status=1; done
+        [ $status = 0 ] || fail "a step could not be started or recorded"
         # All later steps need the setup.
         [[ " ${setup[*]} " != *" $stage "* ]] || is_done "$stage" || break
     done
