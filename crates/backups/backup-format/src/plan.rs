@@ -217,7 +217,7 @@ impl Catalog {
         let next = unchanged.find(|start| start.time >= time);
         next.is_some_and(|next| {
             next.time.since(end.time) <= UNCHANGED_MAX && !next.time.is_future(self.now)
-        }) && !self.misdated_indexes(chain.timeline, Target::Time(time)).contains(&end.index)
+        }) && !self.misdated(chain.timeline, Target::Time(time)).contains(&(end.index, chain.id()))
     }
 
     /// Chooses between the best chains of the timelines that have the target. The other timelines count too: the operator may mean
@@ -331,19 +331,22 @@ impl Catalog {
         }
     }
 
-    /// Returns the points that are dated well before an older state. Their clock may have been behind, so they may have writes from after
-    /// the target's time.
-    fn misdated_indexes(&self, timeline: usize, target: Target) -> BTreeSet<u64> {
+    /// Returns the index and the chain of each state that is dated well before an older state. Its clock may have been behind, so it may
+    /// have writes from after the target's time. Another backup of that state may be from the same clock, unlike a log that leads to it.
+    fn misdated(&self, timeline: usize, target: Target) -> BTreeSet<(u64, ChainId)> {
         let (mut misdated, mut latest) = (BTreeSet::new(), Time::default());
         if !matches!(target, Target::Time(_)) {
             return misdated;
         }
+        let chains = self.timeline(timeline).into_iter();
         let mut points: Vec<_> =
-            self.timeline(timeline).into_iter().flat_map(Chain::points).collect();
-        points.sort_unstable();
-        for point in points.into_iter().filter(|point| !point.time.is_future(self.now)) {
-            if latest.since(point.time) > MEMBER_SKEW_MAX {
-                misdated.insert(point.index);
+            chains.flat_map(|chain| chain.points().map(move |point| (point, chain))).collect();
+        points.sort_unstable_by_key(|(point, _)| *point);
+        for (point, chain) in points.iter().filter(|(point, _)| !point.time.is_future(self.now)) {
+            let is_another_backup = point.index == chain.start().index
+                && misdated.last().is_some_and(|(index, _)| *index == point.index);
+            if is_another_backup || latest.since(point.time) > MEMBER_SKEW_MAX {
+                misdated.insert((point.index, chain.id()));
             }
             latest = latest.max(point.time);
         }
@@ -365,8 +368,9 @@ impl Catalog {
         };
         let (mut earlier, mut later) = (Vec::new(), Vec::new());
         for timeline in 1..=self.timeline_count() {
-            let misdated = self.misdated_indexes(timeline, target);
-            let is_dated = |nearest: &Nearest| !misdated.contains(&nearest.point.index);
+            let misdated = self.misdated(timeline, target);
+            let is_dated =
+                |nearest: &Nearest| !misdated.contains(&(nearest.point.index, nearest.chain));
             earlier.extend(
                 points(timeline, true).filter(is_dated).max_by_key(|nearest| nearest.point),
             );
