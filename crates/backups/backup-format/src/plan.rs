@@ -209,15 +209,22 @@ impl Catalog {
     /// Returns true if the backups after this chain prove that no key has changed from its end until this time.
     fn is_unchanged_until(&self, chain: &Chain, time: Time) -> bool {
         let end = chain.end();
-        let starts =
-            self.chains.iter().filter(|other| other.timeline == chain.timeline).map(Chain::start);
-        let mut unchanged = starts
+        let chains = self.chains.iter().filter(|other| other.timeline == chain.timeline);
+        let is_change =
+            |point: Point| point.revision > end.revision && (end.time..=time).contains(&point.time);
+        let mut unchanged = chains
+            .clone()
+            .map(Chain::start)
             .filter(|start| start.time > end.time)
             .take_while(|start| start.revision == end.revision);
         let next = unchanged.find(|start| start.time >= time);
         next.is_some_and(|next| {
             next.time.since(end.time) <= UNCHANGED_MAX && !next.time.is_future(self.now)
-        }) && !self.misdated(chain.timeline, Target::Time(time)).contains(&(end.index, chain.id()))
+        }) && !chains.flat_map(Chain::points).any(is_change)
+            && self
+                .misdated(chain.timeline, Target::Time(time))
+                .iter()
+                .all(|(index, _)| *index != end.index)
     }
 
     /// Chooses between the best chains of the timelines that have the target. The other timelines count too: the operator may mean

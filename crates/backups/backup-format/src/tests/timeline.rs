@@ -120,6 +120,16 @@ fn idle_time_after_a_backup_from_a_slow_clock_proves_nothing() {
     assert_eq!(archive.chosen(Target::Time(at(650))), None);
 }
 
+#[test]
+fn backup_from_a_fast_clock_does_not_hide_the_writes_after_it() {
+    let (mut archive, origin) = (Archive::default(), Origin::default());
+    archive.recorded(1, &origin, point(10, 10, 600), 0);
+    archive.recorded(1, &origin, point(11, 10, 700), 0);
+    assert!(archive.chosen(Target::Time(at(650))).is_some());
+    archive.recorded(1, &origin, point(12, 10, 635), 1);
+    assert_eq!(archive.chosen(Target::Time(at(650))), None);
+}
+
 /// Restores the original twice. Returns the chains of the original and of both attempts.
 fn two_attempts(archive: &mut Archive, attempts: [(i64, u64); 2]) -> [ChainId; 3] {
     let original = archive.recorded(1, &Origin::default(), point(10, 10, 10), 0);
