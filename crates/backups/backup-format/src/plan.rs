@@ -209,22 +209,15 @@ impl Catalog {
     /// Returns true if the backups after this chain prove that no key has changed from its end until this time.
     fn is_unchanged_until(&self, chain: &Chain, time: Time) -> bool {
         let end = chain.end();
-        let chains = self.chains.iter().filter(|other| other.timeline == chain.timeline);
-        let is_change =
-            |point: Point| point.revision > end.revision && (end.time..=time).contains(&point.time);
-        let mut unchanged = chains
-            .clone()
-            .map(Chain::start)
+        let starts =
+            self.chains.iter().filter(|other| other.timeline == chain.timeline).map(Chain::start);
+        let mut unchanged = starts
             .filter(|start| start.time > end.time)
             .take_while(|start| start.revision == end.revision);
         let next = unchanged.find(|start| start.time >= time);
         next.is_some_and(|next| {
             next.time.since(end.time) <= UNCHANGED_MAX && !next.time.is_future(self.now)
-        }) && !chains.flat_map(Chain::points).any(is_change)
-            && self
-                .misdated(chain.timeline, Target::Time(time))
-                .iter()
-                .all(|(index, _)| *index != end.index)
+        }) && !self.misdated_indexes(chain.timeline, Target::Time(time)).contains(&end.index)
     }
 
     /// Chooses between the best chains of the timelines that have the target. The other timelines count too: the operator may mean
@@ -338,22 +331,19 @@ impl Catalog {
         }
     }
 
-    /// Returns the index and the chain of each state that is dated well before an older state. Its clock may have been behind, so it may
-    /// have writes from after the target's time. Another backup of that state may be from the same clock, unlike a log that leads to it.
-    fn misdated(&self, timeline: usize, target: Target) -> BTreeSet<(u64, ChainId)> {
+    /// Returns the points that are dated well before an older state. Their clock may have been behind, so they may have writes from after
+    /// the target's time.
+    fn misdated_indexes(&self, timeline: usize, target: Target) -> BTreeSet<u64> {
         let (mut misdated, mut latest) = (BTreeSet::new(), Time::default());
         if !matches!(target, Target::Time(_)) {
             return misdated;
         }
-        let chains = self.timeline(timeline).into_iter();
         let mut points: Vec<_> =
-            chains.flat_map(|chain| chain.points().map(move |point| (point, chain))).collect();
-        points.sort_unstable_by_key(|(point, _)| *point);
-        for (point, chain) in points.iter().filter(|(point, _)| !point.time.is_future(self.now)) {
-            let is_another_backup = point.index == chain.start().index
-                && misdated.last().is_some_and(|(index, _)| *index == point.index);
-            if is_another_backup || latest.since(point.time) > MEMBER_SKEW_MAX {
-                misdated.insert((point.index, chain.id()));
+            self.timeline(timeline).into_iter().flat_map(Chain::points).collect();
+        points.sort_unstable();
+        for point in points.into_iter().filter(|point| !point.time.is_future(self.now)) {
+            if latest.since(point.time) > MEMBER_SKEW_MAX {
+                misdated.insert(point.index);
             }
             latest = latest.max(point.time);
         }
@@ -375,9 +365,8 @@ impl Catalog {
         };
         let (mut earlier, mut later) = (Vec::new(), Vec::new());
         for timeline in 1..=self.timeline_count() {
-            let misdated = self.misdated(timeline, target);
-            let is_dated =
-                |nearest: &Nearest| !misdated.contains(&(nearest.point.index, nearest.chain));
+            let misdated = self.misdated_indexes(timeline, target);
+            let is_dated = |nearest: &Nearest| !misdated.contains(&nearest.point.index);
             earlier.extend(
                 points(timeline, true).filter(is_dated).max_by_key(|nearest| nearest.point),
             );

@@ -53,11 +53,7 @@ pub(super) fn open_and_plan(url: &[u8], flags: &Flags) -> Result<(Archive, Plan)
         && (archive.chain.is_some() || archive.catalog.timeline_count() == 1)
     {
         let message = "the archive does not contain the requested time; taking the last state before it, without later changes of keys, users and roles";
-        let chains =
-            archive.catalog.chains.iter().filter(|chain| chain.timeline == nearest.timeline);
-        let latest = chains.map(backup_format::Chain::end).fold(nearest.point, Ord::max);
-        let states = [("state", nearest.point), ("latest-state", latest)];
-        log::warn(CALLER, message, &states.map(|(name, point)| (name, text(&point.to_string()))));
+        log::warn(CALLER, message, &[("state", text(&nearest.point.to_string()))]);
         archive.chain = Some(nearest.chain);
         planned = archive.plan(Target::Index(nearest.point.index))?;
     }

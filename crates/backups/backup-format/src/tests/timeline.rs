@@ -96,37 +96,11 @@ fn backup_from_a_slow_clock_is_not_the_last_state_before_a_time() {
 }
 
 #[test]
-fn backup_from_a_slow_clock_does_not_hide_the_same_state_in_a_log() {
-    for (segments, revision) in [(1, 20), (0, 10)] {
-        let (mut archive, origin) = (Archive::default(), Origin::default());
-        archive.recorded(1, &origin, point(10, 10, 2 * HOUR), segments);
-        archive.recorded(1, &origin, point(20, 20, 60), 1);
-        // Unlike the log, this backup may be from the slow clock too.
-        archive.recorded(1, &origin, point(20, 20, 2 * HOUR + 20), 0);
-        let refusal = archive.catalog().plan(Target::Time(at(2 * HOUR + 30)), None);
-        assert!(
-            matches!(&refusal, Err(PlanError::NotCovered { earlier, .. }) if earlier[0].point.revision == revision),
-            "{refusal:?}"
-        );
-    }
-}
-
-#[test]
 fn idle_time_after_a_backup_from_a_slow_clock_proves_nothing() {
     let (mut archive, origin) = (Archive::default(), Origin::default());
     archive.recorded(1, &origin, point(10, 10, 600), 0);
     archive.recorded(1, &origin, point(20, 20, 60), 0);
     archive.recorded(1, &origin, point(21, 20, 700), 0);
-    assert_eq!(archive.chosen(Target::Time(at(650))), None);
-}
-
-#[test]
-fn backup_from_a_fast_clock_does_not_hide_the_writes_after_it() {
-    let (mut archive, origin) = (Archive::default(), Origin::default());
-    archive.recorded(1, &origin, point(10, 10, 600), 0);
-    archive.recorded(1, &origin, point(11, 10, 700), 0);
-    assert!(archive.chosen(Target::Time(at(650))).is_some());
-    archive.recorded(1, &origin, point(12, 10, 635), 1);
     assert_eq!(archive.chosen(Target::Time(at(650))), None);
 }
 

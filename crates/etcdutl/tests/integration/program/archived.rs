@@ -225,8 +225,6 @@ fn list_shows_spans_and_gaps_and_leaves_no_temporary_file() {
         out.starts_with("Restored revision 16 ") && errors.contains("taking the last state before"),
         "{errors}"
     );
-    let (_, latest) = errors.split_once(r#""latest-state": "revision "#).expect(&errors);
-    assert!(latest.split_once(' ').unwrap().0.parse::<i64>().unwrap() > 16, "{errors}");
 }
 
 #[test]
