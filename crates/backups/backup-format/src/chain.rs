@@ -1,5 +1,7 @@
 //! A chain, as the names of its objects describe it.
 
+use std::time::Duration;
+
 use crate::catalog::{Listed, Log};
 use crate::{Base, ChainId, Damage, Manifest, Point, SegmentName, Time};
 
@@ -98,6 +100,11 @@ impl Chain {
     #[must_use]
     pub fn end(&self) -> Point {
         self.log.end
+    }
+
+    /// Returns how much older than their time the chain's first states can be.
+    pub(crate) fn capture_duration(&self) -> Duration {
+        Duration::from_millis(self.manifest.writer.map_or(0, |writer| writer.capture_ms))
     }
 
     /// Returns the restorable points that the names show, in order.

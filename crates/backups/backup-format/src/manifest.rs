@@ -64,6 +64,9 @@ pub struct Writer {
     /// The last index of the archived log just before. If the log ends earlier now, somebody has deleted a part.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_end: Option<u64>,
+    /// Duration of the capture. The chain's time is from its end, and the first state can lack the writes since its start.
+    #[serde(default)]
+    pub capture_ms: u64,
 }
 
 /// Describes the object of a compressed snapshot, so that it can be verified without a private key.

@@ -2,25 +2,20 @@
 //!
 //! A plan uses one chain, and those that it continues.
 //! It reaches exactly the target, or there is no plan: it never falls short, and never guesses between
-//! timelines.
+//! timelines or clocks.
 
+mod clock;
 mod error;
 
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
 use std::fmt;
-use std::time::Duration;
 
 use raft::Entry;
 
-use crate::timeline::MEMBER_SKEW_MAX;
 use crate::{
     Catalog, Chain, ChainId, Damage, Manifest, Name, Point, Problem, Segment, SegmentName, Time,
 };
-pub use error::{Ambiguity, Choice, Nearest, PlanError};
-
-/// Longest time that two equal backups cover. Beyond it, a wrong clock is more likely than an idle cluster without backups.
-const UNCHANGED_MAX: Duration = Duration::from_secs(32 * 24 * 3600);
+pub use error::{Ambiguity, Choice, Nearest, PlanError, Reading};
 
 /// The state to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,16 +104,18 @@ impl Catalog {
             containing.max_by_key(|chain| self.merit(chain, target, only))
         };
         let candidates: Vec<_> = (1..=self.timeline_count()).filter_map(best_of).collect();
+        let unreadable = problems.iter().rfind(|problem| is_unreadable(problem));
+        if let Some(problem) = unreadable.filter(|_| candidates.is_empty()) {
+            return Err(broken(target, problem, None));
+        }
+        if let Target::Time(time) = target {
+            self.check_clocks(&chains, time, only)?;
+        }
         let chain = match (candidates.first(), only) {
             (None, _) => return Err(self.not_covered(&chains, &problems, target)),
             (Some(chain), Some(_)) => *chain,
             (Some(_), None) => self.choose(&candidates, target).map_err(|cause| {
-                let mut offered = candidates.clone();
-                if let Ambiguity::Clock(other) = cause {
-                    offered.extend(self.chain(other));
-                    offered.sort_by_key(|chain| (chain.timeline, chain.start()));
-                }
-                PlanError::Ambiguous { target, cause, choices: choices(&offered) }
+                PlanError::Ambiguous { target, cause, choices: choices(&candidates) }
             })?,
         };
         if problems.iter().any(|problem| self.is_of_unknown_history(problem, chain)) {
@@ -206,20 +203,6 @@ impl Catalog {
         }
     }
 
-    /// Returns true if the backups after this chain prove that no key has changed from its end until this time.
-    fn is_unchanged_until(&self, chain: &Chain, time: Time) -> bool {
-        let end = chain.end();
-        let starts =
-            self.chains.iter().filter(|other| other.timeline == chain.timeline).map(Chain::start);
-        let mut unchanged = starts
-            .filter(|start| start.time > end.time)
-            .take_while(|start| start.revision == end.revision);
-        let next = unchanged.find(|start| start.time >= time);
-        next.is_some_and(|next| {
-            next.time.since(end.time) <= UNCHANGED_MAX && !next.time.is_future(self.now)
-        }) && !self.misdated_indexes(chain.timeline, Target::Time(time)).contains(&end.index)
-    }
-
     /// Chooses between the best chains of the timelines that have the target. The other timelines count too: the operator may mean
     /// one of them.
     fn choose<'a>(&self, candidates: &[&'a Chain], target: Target) -> Result<&'a Chain, Ambiguity> {
@@ -228,19 +211,7 @@ impl Catalog {
             |timeline| candidates.iter().copied().find(|chain| chain.timeline == timeline);
         let chosen = match (target, candidates) {
             (Target::Latest, _) => self.current_timeline().and_then(candidate),
-            (Target::Time(time), _) => {
-                // An unrelated cluster may have existed before its first backup.
-                let family =
-                    candidates.first().map(|chain| self.family(chain.timeline)).unwrap_or_default();
-                let begun: Vec<_> = timelines
-                    .filter(|other| self.began(*other) <= time || !family.contains(other))
-                    .collect();
-                let chosen = self.successor(&begun).and_then(candidate);
-                if let Some(other) = chosen.and_then(|chosen| self.contradiction(chosen, time)) {
-                    return Err(Ambiguity::Clock(other));
-                }
-                chosen
-            }
+            (Target::Time(time), _) => self.timeline_at(time).and_then(candidate),
             (Target::Revision(revision), [only]) => {
                 let lacks_it =
                     |other: &usize| *other != only.timeline && self.spans(*other, revision);
@@ -261,35 +232,6 @@ impl Catalog {
         let was_below = self.parent(timeline).is_some_and(|parent| parent.new_revision < revision)
             || chains.iter().any(|chain| chain.start().revision <= revision);
         was_below && chains.iter().any(|chain| revision <= chain.furthest.revision)
-    }
-
-    /// Returns a backup that has an older state after this time, or a newer state before it, than the chosen chain has at it.
-    fn contradiction(&self, chosen: &Chain, time: Time) -> Option<ChainId> {
-        let next = chosen.points().find(|point| point.time > time).unwrap_or(chosen.end());
-        let contradicts = |other: Point| {
-            let is_later =
-                other.time.since(time) > MEMBER_SKEW_MAX && !other.time.is_future(self.now);
-            (is_later && other.revision < chosen.start().revision)
-                || (time.since(other.time) > MEMBER_SKEW_MAX && other.revision > next.revision)
-        };
-        // After the clock was set back, an earlier log has later times for the entries in the chosen backup.
-        let start = chosen.start();
-        let repeats_time = |other: &Chain| {
-            let is_same_clock = other.manifest.member_id == chosen.manifest.member_id;
-            let mut ends = other.segments.iter().map(|segment| segment.end);
-            other.start().time <= time
-                && ends.any(|end| {
-                    end.index <= start.index
-                        && end.time > time
-                        && end.time.since(start.time) > MEMBER_SKEW_MAX
-                        && !end.time.is_future(self.now)
-                        && (is_same_clock || other.covers(end.time))
-                })
-        };
-        self.timeline(chosen.timeline)
-            .into_iter()
-            .find(|other| contradicts(other.start()) || repeats_time(other))
-            .map(Chain::id)
     }
 
     /// Returns true if the damaged chain is all that is left of another cluster.
@@ -331,30 +273,8 @@ impl Catalog {
         }
     }
 
-    /// Returns the points that are dated well before an older state. Their clock may have been behind, so they may have writes from after
-    /// the target's time.
-    fn misdated_indexes(&self, timeline: usize, target: Target) -> BTreeSet<u64> {
-        let (mut misdated, mut latest) = (BTreeSet::new(), Time::default());
-        if !matches!(target, Target::Time(_)) {
-            return misdated;
-        }
-        let mut points: Vec<_> =
-            self.timeline(timeline).into_iter().flat_map(Chain::points).collect();
-        points.sort_unstable();
-        for point in points.into_iter().filter(|point| !point.time.is_future(self.now)) {
-            if latest.since(point.time) > MEMBER_SKEW_MAX {
-                misdated.insert(point.index);
-            }
-            latest = latest.max(point.time);
-        }
-        misdated
-    }
-
     /// Explains why no chain contains the target.
     fn not_covered(&self, chains: &[&Chain], problems: &[&Problem], target: Target) -> PlanError {
-        if let Some(problem) = problems.iter().rfind(|problem| is_unreadable(problem)) {
-            return broken(target, problem, None);
-        }
         let is_earlier = |point: Point| target.compare(point).is_lt();
         let points = |timeline, earlier| {
             let chains = chains.iter().filter(move |chain| chain.timeline == timeline);
@@ -365,11 +285,7 @@ impl Catalog {
         };
         let (mut earlier, mut later) = (Vec::new(), Vec::new());
         for timeline in 1..=self.timeline_count() {
-            let misdated = self.misdated_indexes(timeline, target);
-            let is_dated = |nearest: &Nearest| !misdated.contains(&nearest.point.index);
-            earlier.extend(
-                points(timeline, true).filter(is_dated).max_by_key(|nearest| nearest.point),
-            );
+            earlier.extend(points(timeline, true).max_by_key(|nearest| nearest.point));
             later.extend(points(timeline, false).min_by_key(|nearest| nearest.point));
         }
         let cause = problems.iter().find(|problem| match self.chain(problem.chain) {

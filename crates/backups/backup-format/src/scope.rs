@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Log;
-use crate::{Catalog, Chain, ChainId, Name, Retention, Target};
+use crate::{Catalog, Chain, ChainId, Name, Retention, Target, Time};
 
 /// Number of recent chains whose logs are checked for holes. It covers the default retention and a few restarts.
 const RECENT_CHAINS: usize = 8;
@@ -51,12 +51,12 @@ impl Catalog {
             Scope::Chain(id) => vec![id],
             Scope::Timeline(id) => self.timeline_of(id).into_iter().map(Chain::id).collect(),
             Scope::Restore(target) => {
-                // Chains from a clock that was behind seem to be before the time too, and would hide the one that has it.
-                let count =
-                    if matches!(target, Target::Time(_)) { RECENT_CHAINS } else { OPEN_LOGS };
-                let nearest = self.newest_of_each_writer(count, |chain| {
+                let mut nearest = self.newest_of_each_writer(OPEN_LOGS, |chain| {
                     target.compare(chain.manifest.first()).is_le()
                 });
+                if let Target::Time(time) = target {
+                    nearest.extend(self.logs_around(time));
+                }
                 let newest = [nearest, self.newest_of_each_writer(OPEN_LOGS, |_| true)].concat();
                 // Only clocks order the chains that start at one index, so any of them may have the writes after an idle time.
                 let start = |chain: &Chain| (chain.timeline, chain.start().index);
@@ -136,6 +136,14 @@ impl Catalog {
         let logs =
             self.timeline_of(verified).into_iter().rev().filter(|chain| self.has_log(chain.id()));
         logs.skip(RECENT_CHAINS).filter(|chain| !self.has_summary(chain.id())).take(LOGS_PER_PRUNE)
+    }
+
+    /// Returns the logs that may reach this time, whatever the clocks have done. A log without a summary may reach any later time.
+    fn logs_around(&self, time: Time) -> Vec<ChainId> {
+        self.newest_of_each_writer(2 * RECENT_CHAINS, |chain| {
+            chain.start().time <= time
+                && (time <= chain.end().time || !self.has_summary(chain.id()))
+        })
     }
 
     /// Returns each member's last `count` logs in each timeline.

@@ -13,7 +13,7 @@ use crate::{Catalog, Chain, ChainId, Lineage, Manifest, Parent, Point, Predecess
 const BACKUP_LAG_MAX: Duration = Duration::from_secs(2);
 
 /// The same for points of two members, whose clocks differ.
-pub(crate) const MEMBER_SKEW_MAX: Duration = Duration::from_secs(10);
+const MEMBER_SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// Half of a restore's default revision bump, which is the only trace of a restore by an earlier release.
 const RESTORE_JUMP_MIN: i64 = 500_000_000;
@@ -109,8 +109,17 @@ impl Catalog {
         self.successor(&Vec::from_iter(1..=self.timeline_count()))
     }
 
+    /// Returns the timeline that was current at this time.
+    pub(crate) fn timeline_at(&self, time: Time) -> Option<usize> {
+        // An unrelated cluster may have existed before its first backup.
+        let mut begun = self.family(1);
+        let are_related = begun.len() == self.timeline_count();
+        begun.retain(|timeline| are_related && self.began(*timeline) <= time);
+        self.successor(&Vec::from_iter(begun))
+    }
+
     /// Returns the one of these timelines that a restore created from the others, after they had ended.
-    pub(crate) fn successor(&self, timelines: &[usize]) -> Option<usize> {
+    fn successor(&self, timelines: &[usize]) -> Option<usize> {
         let new = timelines.iter().copied().max_by_key(|timeline| self.began(*timeline))?;
         let family = self.family(new);
         let is_restored = family.iter().any(|old| self.follows(new, *old));
@@ -138,7 +147,7 @@ impl Catalog {
         family
     }
 
-    pub(crate) fn began(&self, timeline: usize) -> Time {
+    fn began(&self, timeline: usize) -> Time {
         let starts = self.timeline(timeline).into_iter().map(|chain| chain.start().time);
         starts
             .chain(self.lineages(timeline).filter_map(|lineage| lineage.began))

@@ -206,7 +206,7 @@ impl Archive {
                 });
                 format!("{}To see all backups: {}", lines.collect::<String>(), self.list_command)
             }
-            PlanError::Broken { .. } | PlanError::NoSuchChain(_) | PlanError::NotCovered { .. } => {
+            PlanError::Broken { .. } | PlanError::Clock { .. } | PlanError::NoSuchChain(_) | PlanError::NotCovered { .. } => {
                 format!("To see all backups: {}", self.list_command)
             }
         };

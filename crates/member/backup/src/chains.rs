@@ -202,11 +202,17 @@ impl Chains {
         live.map(|chain| (chain.id, chain.uploaded.index))
     }
 
-    /// Returns true if the clock was set back far behind the live chain, whose times cannot decrease.
-    pub(super) fn is_ahead_of(&self, time: Time) -> bool {
-        self.chains
-            .iter()
-            .any(|chain| chain.is_live() && chain.timed_until.since(time) > 10 * TIME_ERROR_MAX)
+    /// Ends the chains if the clock was set back. Their times cannot decrease, so they would date later entries too early.
+    fn end_if_ahead_of(&mut self, now: Duration, time: Time) {
+        let open = self.chains.iter().filter(|chain| chain.builder.is_some());
+        let latest = open.map(|chain| chain.timed_until).fold(self.coverage.latest, Time::max);
+        if latest.since(time) > TIME_ERROR_MAX {
+            for chain in &mut self.chains {
+                chain.cut();
+                chain.mark_idle(&self.coverage, Duration::ZERO, now);
+            }
+            self.interrupt("the clock was set back");
+        }
     }
 
     /// Returns true if a segment or mark waits after a failed upload.
@@ -238,8 +244,6 @@ impl Chains {
         if !self.wants_entries() {
             // A batch that was being applied when the feed closed may have left entries or an interruption.
             drop(self.feed.take());
-        }
-        if !self.wants_entries() || self.is_ahead_of(confirmed.time) {
             self.coverage.reset(now, confirmed.time, confirmed.index);
         }
         self.held = Some(Held::default());
@@ -316,6 +320,7 @@ impl Chains {
         let mut taken = self.feed.take();
         // After the entries: a time mark must not precede an entry that it covers.
         let (now, time) = (clock.now(), clock.time());
+        self.end_if_ahead_of(now, time);
         for applied in &mut taken.entries {
             secrets::remove(&mut applied.entry, self.settings.password_hasher);
         }

@@ -1,7 +1,7 @@
 //! Collects the evidence that the time marks of a log show the cluster's state, and not only that of a lagging member.
 //!
 //! While a member archives, it confirms a read index every second. A confirmation without new entries becomes an idle mark. Any
-//! time without a recent confirmation, and any jump of the clock, is recorded as untimed, so that a restore refuses it.
+//! time without a recent confirmation, and any forward jump of the clock, is recorded as untimed, so that a restore refuses it.
 
 use std::time::Duration;
 
@@ -26,14 +26,14 @@ pub(super) struct Coverage {
     is_pending: bool,
     /// The start of the last successful request, and an index that covers all entries that were committed then.
     confirmed: (Moment, u64),
-    /// The time of the last check.
-    checked: Time,
+    /// The latest time of a check.
+    pub(super) latest: Time,
 }
 
 impl Coverage {
     /// Starts again from a survey's confirmation.
     pub(super) fn reset(&mut self, now: Duration, time: Time, index: u64) {
-        (self.confirmed, self.checked) = ((Moment { now, time }, index), time);
+        (self.confirmed, self.latest) = ((Moment { now, time }, index), time);
     }
 
     /// Returns true if a confirmation is due, and notes its start.
@@ -61,9 +61,9 @@ impl Coverage {
 
     /// Returns the span that is untimed at this moment, if there is one.
     pub(super) fn check(&mut self, now: Duration, time: Time) -> Option<(Time, Time)> {
-        let (confirmed, checked) = (self.confirmed.0, std::mem::replace(&mut self.checked, time));
-        let (from, to) =
-            (time.min(confirmed.time).min(checked), time.max(confirmed.time).max(checked));
+        let (confirmed, before) = (self.confirmed.0, self.latest);
+        self.latest = before.max(time);
+        let (from, to) = (time.min(confirmed.time).min(before), self.latest.max(confirmed.time));
         (to.since(from).max(now - confirmed.now) > TIME_ERROR_MAX).then_some((from, to))
     }
 }

@@ -99,6 +99,7 @@ enum Step {
 #[derive(Debug, Clone, Copy)]
 struct Job {
     purpose: Purpose,
+    began: Duration,
     with_log: bool,
     /// `None` if the job deletes nothing.
     pruning: Option<Pruning>,
@@ -307,9 +308,6 @@ impl Backups {
         let time = clock.time();
         self.monitor.check_clock(now, time);
         self.status.last_backup.take_if(|(taken, _)| taken.is_future(time));
-        if self.chains.is_ahead_of(time) {
-            self.survey_at = self.survey_at.min(now);
-        }
         let is_unfit = standing.is_quarantined || now - self.current_at > TAKEOVER_GRACE;
         if self.request.take_if(|request| is_unfit && !request.has_begun).is_some() {
             self.response =
@@ -367,6 +365,7 @@ impl Backups {
                     retention: self.rules,
                     archives_log: job.with_log,
                     log_end: job.log_end,
+                    capture_ms: u64::try_from((now - job.began).as_millis()).unwrap_or(u64::MAX),
                     ..capture.writer
                 };
                 self.step = Step::Publishing(job, capture.chain, now);

@@ -1,6 +1,6 @@
 //! The reasons why a restore is refused, with the choices that the operator has instead.
 
-use crate::{ChainId, Point, Target};
+use crate::{ChainId, Point, Target, Time};
 
 /// A chain that would restore an ambiguous target.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +28,19 @@ pub struct Nearest {
     pub point: Point,
 }
 
+/// The state at a time, by one of two clocks that disagree.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Reading {
+    /// Whether this is by the clock that was behind the other.
+    pub is_behind: bool,
+    /// The chain that restores it.
+    pub chain: ChainId,
+    /// The chain's last point up to the time.
+    pub point: Point,
+    /// Whether the chain covers the time.
+    pub is_covered: bool,
+}
+
 /// Reasons why a target can mean several states.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Ambiguity {
@@ -39,11 +52,6 @@ pub enum Ambiguity {
     /// The revision lies in a gap of this timeline, and another timeline has a revision with that number.
     #[error("it lies in a gap of timeline {0}, and only a different history has it")]
     Gap(usize),
-    /// The time of this backup contradicts that of the choice.
-    #[error(
-        "a member's clock was wrong: backup {0} and another one disagree about that time, so a revision is safer"
-    )]
-    Clock(ChainId),
 }
 
 /// Reasons why a target cannot be restored.
@@ -78,6 +86,22 @@ pub enum PlanError {
         cause: Ambiguity,
         /// A chain of each timeline that has the target.
         choices: Vec<Choice>,
+    },
+    /// Two clocks disagree about the target's time.
+    #[error(
+        "the state at {time} is ambiguous, because a member's clock was wrong or was set back: {older} was followed by {newer}; \
+         choose one of these states:{}",
+        readings(*time, choices)
+    )]
+    Clock {
+        /// The target.
+        time: Time,
+        /// A point by the clock that was ahead.
+        older: Point,
+        /// A point after it with an earlier time.
+        newer: Point,
+        /// The result by each clock.
+        choices: Vec<Reading>,
     },
     /// The store refuses a request. The archive may well have the target, so no other point is offered.
     #[error("cannot restore {target}: {reason}")]
@@ -118,6 +142,19 @@ fn nearest(label: &str, points: &[Nearest]) -> String {
 fn list(choices: &[Choice]) -> String {
     let line = |Choice { chain, timeline, cluster_id, start, end }: &Choice| {
         format!("\n  timeline {timeline}, cluster {cluster_id}, {start} to {end}: --chain {chain}")
+    };
+    choices.iter().map(line).collect()
+}
+
+fn readings(time: Time, choices: &[Reading]) -> String {
+    let line = |&Reading { is_behind, chain, point, is_covered }: &Reading| {
+        let (clock, revision) = (if is_behind { "behind" } else { "ahead" }, point.revision);
+        let state = if is_covered {
+            format!("it is revision {revision} or later: --chain {chain} --to-time {time}")
+        } else {
+            format!("the last one before it is {point}: --chain {chain} --to-revision {revision}")
+        };
+        format!("\n  by the clock that was {clock}, {state}")
     };
     choices.iter().map(line).collect()
 }

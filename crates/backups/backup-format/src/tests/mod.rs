@@ -1,5 +1,6 @@
 //! Tests of the format and of the decisions, on an archive in memory.
 
+mod clock;
 mod continuation;
 mod format;
 mod plan;

@@ -221,20 +221,6 @@ proptest! {
 }
 
 #[test]
-fn time_that_the_clock_showed_twice_is_refused() {
-    let mut archive = Archive::default();
-    for (start, segments) in [(point(10, 10, 0), 5), (point(60, 60, 10), 6)] {
-        let id = archive.chain(1, start, segments);
-        archive.record(id, 7, &Origin::default());
-    }
-    let plan = |seconds| archive.catalog().plan(Target::Time(at(seconds)), None);
-    assert!(
-        matches!(plan(20), Err(PlanError::Ambiguous { cause: Ambiguity::Clock(_), choices, .. }) if choices.len() == 2)
-    );
-    assert!(plan(5).is_ok() && plan(55).is_ok());
-}
-
-#[test]
 fn newer_backup_is_the_alternative_to_a_damaged_log() {
     let mut archive = Archive::default();
     let damaged = archive.chain(1, point(10, 10, 0), 5);

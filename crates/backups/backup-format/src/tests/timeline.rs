@@ -60,17 +60,6 @@ fn only_a_restored_cluster_succeeds_one_that_has_ended() {
 }
 
 #[test]
-fn time_is_refused_if_two_backups_contradict_each_other() {
-    let (mut archive, origin) = (Archive::default(), Origin::default());
-    archive.recorded(1, &origin, point(10, 10, HOUR), 3);
-    let later = archive.recorded(1, &origin, point(100, 100, 100), 0);
-    let refusal = archive.catalog().plan(Target::Time(at(HOUR + 5)), None);
-    assert!(
-        matches!(refusal, Err(PlanError::Ambiguous { cause, .. }) if cause == Ambiguity::Clock(later.chain))
-    );
-}
-
-#[test]
 fn restore_with_a_fast_clock_does_not_replace_the_timeline_that_was_restored_from_it() {
     for ahead in [2 * HOUR, YEAR] {
         let mut archive = Archive::default();
@@ -81,18 +70,6 @@ fn restore_with_a_fast_clock_does_not_replace_the_timeline_that_was_restored_fro
         archive.recorded(3, &origin, point(6, 200, 60), 0);
         assert_eq!(archive.chosen(Target::Latest), None, "{ahead}");
     }
-}
-
-#[test]
-fn backup_from_a_slow_clock_is_not_the_last_state_before_a_time() {
-    let (mut archive, origin) = (Archive::default(), Origin::default());
-    let good = archive.recorded(1, &origin, point(10, 10, 2 * HOUR), 0);
-    archive.recorded(1, &origin, point(20, 20, 60), 0);
-    let refusal = archive.catalog().plan(Target::Time(at(2 * HOUR + 30)), None);
-    assert!(
-        matches!(&refusal, Err(PlanError::NotCovered { earlier, .. }) if earlier[0].chain == good.chain),
-        "{refusal:?}"
-    );
 }
 
 #[test]

@@ -16,7 +16,6 @@ mod store;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -171,8 +170,6 @@ struct World {
     /// Time to upload a snapshot.
     snapshot_time: Duration,
     commit_time: Duration,
-    /// The true times at which backups have waited for their commits.
-    commits: Vec<RangeInclusive<Time>>,
     outage_until: Duration,
     wal_unreadable_until: Duration,
     /// Until then, the members see an empty folder instead of the store.
@@ -234,7 +231,6 @@ impl World {
             write_percent: 25,
             snapshot_time: Duration::from_millis(300),
             commit_time: Duration::ZERO,
-            commits: Vec::new(),
             outage_until: Duration::ZERO,
             wal_unreadable_until: Duration::ZERO,
             unmounted_until: Duration::ZERO,
@@ -472,7 +468,6 @@ impl World {
                 }))
             }
             Task::Begin(Action::Capture(base)) => {
-                self.commits.push(self.now.time()..=Now(self.now.0 + self.commit_time).time());
                 return Ok(Progress::Next(Task::Commit(Box::new(self.commit()), base)));
             }
             Task::Commit(commit, base) => {

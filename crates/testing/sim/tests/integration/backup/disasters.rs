@@ -3,7 +3,7 @@
 //! Every second, a run restores three targets and reads the members' metrics. `SIM_BACKUP_SEEDS` sets the number of runs.
 
 use backup::Problem;
-use backup_format::{TIME_ERROR_MAX, Target};
+use backup_format::{PlanError, TIME_ERROR_MAX, Target};
 
 use super::tests::seconds;
 use super::*;
@@ -102,12 +102,7 @@ impl World {
             Target::Revision(revision) => point.revision == revision,
             Target::Index(index) => point.index == index,
             Target::Time(time) => {
-                // Without a log for that time, a backup dates the state. It has the time at which its commit has ended.
-                let has_log = catalog.chain(plan.last().chain).unwrap().end().time > time;
-                let commits = self.commits.iter().filter(|span| !has_log && span.contains(&time));
-                let earliest = commits
-                    .map(|span| *span.start())
-                    .fold(Time::from_unix(time.to_unix() - TIME_ERROR_MAX), Time::min);
+                let earliest = Time::from_unix(time.to_unix() - TIME_ERROR_MAX);
                 (self.revision_at(earliest)..=self.revision_at(time)).contains(&point.revision)
             }
         };
@@ -182,6 +177,48 @@ fn every_time_is_restorable_without_faults_even_if_the_cluster_is_idle() {
         assert!(world.check_restore(Target::Time(Time(world.now.time().0 - 3_000))), "step {step}");
     }
     assert!(Problem::ALL.iter().all(|problem| !world.has_problem(*problem)));
+}
+
+/// The clocks are wrong for a while. The targets are the times before and after that, some of which they show twice.
+#[test]
+fn time_from_a_correct_clock_is_restored_or_among_the_choices() {
+    let mut choices_checked = 0;
+    for seed in 1..=testenv::count("SIM_BACKUP_SEEDS", 12, 48) {
+        let case = usize::try_from(seed).unwrap();
+        let mut world = World::new(seed, |settings| {
+            (settings.interval, settings.retention) = (seconds([8, 600][case % 2]), 100);
+            settings.log_interval = Some(seconds(1));
+        });
+        let error_ms = [15_000, -15_000, 40_000, -40_000, YEAR_MS, -YEAR_MS][case / 2 % 6];
+        let (count, mut times) = ([1, 3, 3][world.pick(3)], Vec::new());
+        println!("seed {seed}: {count} clocks are off by {error_ms} ms");
+        for error_ms in [0, 0, error_ms, 0, 0] {
+            world.members[..count].iter_mut().for_each(|member| member.clock_error_ms = error_ms);
+            world.write_percent = [0, 5][world.pick(2)];
+            world.run_for(seconds(4));
+            for _ in 0..world.pick(8) {
+                times.extend((error_ms == 0).then_some(world.now.time()));
+                world.run_for(seconds(3));
+            }
+        }
+        for time in times {
+            let target = Target::Time(time);
+            let catalog = world.store.list(Scope::Restore(target), world.now.time());
+            let Err(PlanError::Clock { choices, .. }) = catalog.plan(target, None) else {
+                assert!(world.check_restore(target), "{:?}", catalog.plan(target, None));
+                continue;
+            };
+            let right = world.revision_at(Time(time.0 - 3_000))..=world.revision_at(time);
+            let mut restored = choices.iter().filter(|choice| choice.is_covered).map(|choice| {
+                let plan = catalog.plan(target, Some(choice.chain)).unwrap();
+                world.store.restore(&plan, &world.history).unwrap().revision
+            });
+            assert!(restored.any(|revision| right.contains(&revision)), "{time}: {choices:?}");
+            choices_checked += 1;
+        }
+        assert_eq!(world.store.catalog().gaps(), []);
+    }
+    assert!(choices_checked > 0);
 }
 
 #[test]

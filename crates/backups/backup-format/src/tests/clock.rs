@@ -1,0 +1,115 @@
+use super::*;
+
+/// Returns one timeline. Each chain has its first index and revision, its time in seconds, and its number of segments.
+fn timeline<const N: usize>(chains: [(u64, u64, u64); N]) -> (Archive, [ChainId; N]) {
+    let mut archive = Archive::default();
+    let ids = chains.map(|(index, seconds, segments)| {
+        let id = archive.chain(1, point(index, index.cast_signed(), seconds), segments);
+        archive.record(id, 1, &Origin::default()).chain
+    });
+    (archive, ids)
+}
+
+impl Archive {
+    fn at(&self, seconds: u64) -> Result<ChainId, PlanError> {
+        let target = Target::Time(at(seconds));
+        let (catalog, _) = self.list(Scope::Restore(target), at(99 * HOUR));
+        Ok(catalog.plan(target, None)?.last().chain)
+    }
+
+    fn choices_at(&self, seconds: u64) -> Vec<ChainId> {
+        let result = self.at(seconds);
+        let Err(PlanError::Clock { choices, .. }) = result else { panic!("{result:?}") };
+        choices.iter().map(|choice| choice.chain).collect()
+    }
+
+    fn change(&mut self, id: ChainId, change: impl FnOnce(&mut Manifest)) {
+        let mut manifest = self.catalog().chain(id).unwrap().manifest.clone();
+        change(&mut manifest);
+        self.put(Name::Manifest(id), manifest.encode());
+    }
+}
+
+#[test]
+fn time_that_the_clock_showed_twice_needs_a_chain() {
+    let (archive, [old, new]) = timeline([(10, 0, 5), (60, 10, 6)]);
+    assert_eq!([9, 51].map(|seconds| archive.at(seconds)), [Ok(old), Ok(new)]);
+    for seconds in [10, 20, 49] {
+        assert_eq!(archive.choices_at(seconds), [old, new]);
+        for id in [old, new] {
+            let plan = archive.catalog().plan(Target::Time(at(seconds)), Some(id));
+            assert_eq!(plan.unwrap().last().chain, id);
+        }
+    }
+}
+
+#[test]
+fn refusal_has_the_evidence_and_the_flags_for_each_clock() {
+    let (archive, [old, new]) = timeline([(10, HOUR, 3), (100, 100, 0)]);
+    assert_eq!(
+        archive.at(HOUR + 5).unwrap_err().to_string(),
+        format!(
+            "the state at 2026-12-26T04:00:05Z is ambiguous, because a member's clock was wrong or was set back: \
+             revision 40 (2026-12-26T04:00:30Z) was followed by revision 100 (2026-12-26T03:01:40Z); choose one of these states:\n  \
+             by the clock that was ahead, it is revision 10 or later: --chain {old} --to-time 2026-12-26T04:00:05Z\n  \
+             by the clock that was behind, the last one before it is revision 100 (2026-12-26T03:01:40Z): --chain {new} --to-revision 100"
+        )
+    );
+}
+
+#[test]
+fn idle_log_contradicts_the_next_chain_only_beyond_its_first_write() {
+    let (mut archive, [old, new]) = timeline([(10, 0, 1), (20, 50, 3)]);
+    archive.put(Name::Idle(old, point(20, 20, 59)), "");
+    assert_eq!(archive.at(52), Ok(new));
+    archive.put(Name::Idle(old, point(20, 20, 90)), "");
+    assert_eq!(archive.choices_at(52), [old, new]);
+}
+
+#[test]
+fn last_state_before_a_time_needs_a_choice_until_the_clock_has_caught_up() {
+    let (archive, [old, new]) = timeline([(10, 100, 0), (20, 60, 3)]);
+    assert_eq!(archive.choices_at(200), [old, new]);
+    let result = timeline([(10, 100, 0), (20, 60, 5)]).0.at(200);
+    let Err(PlanError::NotCovered { earlier, .. }) = result else { panic!("{result:?}") };
+    assert_eq!(earlier[0].point, point(70, 70, 110));
+}
+
+#[test]
+fn backup_from_a_fast_clock_does_not_prove_an_idle_time() {
+    let (with_log, _) = timeline([(10, 0, 0), (10, 5, 1), (10, 100, 0)]);
+    assert!(with_log.at(50).is_err());
+    let (without_log, _) = timeline([(10, 0, 0), (10, 100, 0), (20, 60, 0)]);
+    assert!(without_log.at(50).is_err());
+}
+
+#[test]
+fn slow_capture_is_neither_an_idle_time_nor_a_wrong_clock() {
+    let (mut archive, [first, slow, other]) = timeline([(10, 0, 0), (10, 100, 0), (20, 90, 3)]);
+    let writer = Some(Writer { capture_ms: 30_000, ..Writer::default() });
+    archive.change(slow, |manifest| manifest.writer = writer);
+    assert_eq!(archive.at(95), Ok(other));
+    archive.0.retain(|name, _| !name.starts_with(&other.to_string()));
+    assert_eq!([70, 80].map(|seconds| archive.at(seconds).ok()), [Some(first), None]);
+}
+
+#[test]
+fn member_that_lagged_has_no_wrong_clock() {
+    let (mut archive, [lagged, new]) = timeline([(10, 0, 5), (60, 10, 6)]);
+    archive.change(new, |manifest| manifest.member_id = MemberId(2));
+    assert_eq!(archive.choices_at(20), [lagged, new]);
+    archive.put(Name::Untimed(lagged, at(5), at(50)), "");
+    assert_eq!(archive.at(20), Ok(new));
+}
+
+#[test]
+fn many_backups_from_a_slow_clock_hide_no_log() {
+    let (mut archive, [old]) = timeline([(10, HOUR, 5)]);
+    for number in 1..=30_u64 {
+        let start = point(100 * number, 100 * number.cast_signed(), 20 * number);
+        let id = archive.chain(1, start, 1);
+        archive.record(id, 1, &Origin::default());
+        archive.catalog().new_summaries(id).into_iter().for_each(|name| archive.put(name, ""));
+        assert_eq!(archive.choices_at(HOUR + 5), [old, id]);
+    }
+}
