@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::catalog::{Listed, Log};
-use crate::{Base, ChainId, Damage, Manifest, Point, SegmentName, Time};
+use crate::{Base, ChainId, Damage, Manifest, Point, SegmentName, TIME_ERROR_MAX, Time};
 
 /// A full backup or the start of a continuation, and the log after it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,9 +102,17 @@ impl Chain {
         self.log.end
     }
 
-    /// Returns how much older than their time the chain's first states can be.
-    pub(crate) fn capture_duration(&self) -> Duration {
-        Duration::from_millis(self.manifest.writer.map_or(0, |writer| writer.capture_ms))
+    /// Returns how much older than its time a point can be. The backup and the entries during its capture are dated at the capture's end.
+    pub(crate) fn delay(&self, point: Point) -> Duration {
+        let is_first = point.time.since(self.start().time) <= TIME_ERROR_MAX;
+        let writer = self.manifest.writer.filter(|_| is_first);
+        Duration::from_millis(writer.map_or(0, |writer| writer.capture_ms))
+    }
+
+    /// If the chain ended because the clock was set back, returns its end with the times before and after the step.
+    pub(crate) fn step_back(&self) -> Option<[Point; 2]> {
+        let &(from, to) = self.untimed.iter().find(|(from, to)| from > to)?;
+        Some([from, to].map(|time| Point { time, ..self.end() }))
     }
 
     /// Returns the restorable points that the names show, in order.

@@ -15,7 +15,7 @@ use raft::Entry;
 use crate::{
     Catalog, Chain, ChainId, Damage, Manifest, Name, Point, Problem, Segment, SegmentName, Time,
 };
-pub use error::{Ambiguity, Choice, Nearest, PlanError, Reading};
+pub use error::{Ambiguity, Choice, Nearest, PlanError, Reading, Skew};
 
 /// The state to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -207,9 +207,11 @@ impl Chains {
         let open = self.chains.iter().filter(|chain| chain.builder.is_some());
         let latest = open.map(|chain| chain.timed_until).fold(self.coverage.latest, Time::max);
         if latest.since(time) > TIME_ERROR_MAX {
-            for chain in &mut self.chains {
+            for chain in self.chains.iter_mut().filter(|chain| chain.builder.is_some()) {
                 chain.cut();
                 chain.mark_idle(&self.coverage, Duration::ZERO, now);
+                let name = Name::Untimed(chain.id, latest, time);
+                chain.waiting.push_back(Waiting { name, bytes: Bytes::new(), since: now });
             }
             self.interrupt("the clock was set back");
         }

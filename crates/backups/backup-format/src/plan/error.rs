@@ -28,11 +28,22 @@ pub struct Nearest {
     pub point: Point,
 }
 
-/// The state at a time, by one of two clocks that disagree.
+/// How one clock relates to another.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Skew {
+    /// It dated the older states.
+    Ahead,
+    /// It gave newer states earlier times.
+    Behind,
+}
+
+/// The state at a time, by one clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reading {
-    /// Whether this is by the clock that was behind the other.
-    pub is_behind: bool,
+    /// `None` if the clocks of the timeline agree.
+    pub skew: Option<Skew>,
+    /// The timeline of the chain.
+    pub timeline: usize,
     /// The chain that restores it.
     pub chain: ChainId,
     /// The chain's last point up to the time.
@@ -90,7 +101,7 @@ pub enum PlanError {
     /// Two clocks disagree about the target's time.
     #[error(
         "the state at {time} is ambiguous, because a member's clock was wrong or was set back: {older} was followed by {newer}; \
-         choose one of these states:{}",
+         to choose a state, use the flags of its line:{}",
         readings(*time, choices)
     )]
     Clock {
@@ -147,14 +158,21 @@ fn list(choices: &[Choice]) -> String {
 }
 
 fn readings(time: Time, choices: &[Reading]) -> String {
-    let line = |&Reading { is_behind, chain, point, is_covered }: &Reading| {
-        let (clock, revision) = (if is_behind { "behind" } else { "ahead" }, point.revision);
-        let state = if is_covered {
-            format!("it is revision {revision} or later: --chain {chain} --to-time {time}")
-        } else {
-            format!("the last one before it is {point}: --chain {chain} --to-revision {revision}")
+    let line = |&Reading { skew, timeline, chain, point, is_covered }: &Reading| {
+        let clock = match skew {
+            Some(Skew::Ahead) => " by the clock that was ahead,",
+            Some(Skew::Behind) => " by the clock that was behind,",
+            None => "",
         };
-        format!("\n  by the clock that was {clock}, {state}")
+        let state = if is_covered {
+            format!("state at that time: --chain {chain} --to-time {time}")
+        } else {
+            format!(
+                "last state before it is {point}: --chain {chain} --to-revision {}",
+                point.revision
+            )
+        };
+        format!("\n  in timeline {timeline},{clock} the {state}")
     };
     choices.iter().map(line).collect()
 }

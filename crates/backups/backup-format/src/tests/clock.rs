@@ -50,9 +50,9 @@ fn refusal_has_the_evidence_and_the_flags_for_each_clock() {
         archive.at(HOUR + 5).unwrap_err().to_string(),
         format!(
             "the state at 2026-12-26T04:00:05Z is ambiguous, because a member's clock was wrong or was set back: \
-             revision 40 (2026-12-26T04:00:30Z) was followed by revision 100 (2026-12-26T03:01:40Z); choose one of these states:\n  \
-             by the clock that was ahead, it is revision 10 or later: --chain {old} --to-time 2026-12-26T04:00:05Z\n  \
-             by the clock that was behind, the last one before it is revision 100 (2026-12-26T03:01:40Z): --chain {new} --to-revision 100"
+             revision 40 (2026-12-26T04:00:30Z) was followed by revision 100 (2026-12-26T03:01:40Z); to choose a state, use the flags of its line:\n  \
+             in timeline 1, by the clock that was ahead, the state at that time: --chain {old} --to-time 2026-12-26T04:00:05Z\n  \
+             in timeline 1, by the clock that was behind, the last state before it is revision 100 (2026-12-26T03:01:40Z): --chain {new} --to-revision 100"
         )
     );
 }
@@ -112,4 +112,36 @@ fn many_backups_from_a_slow_clock_hide_no_log() {
         archive.catalog().new_summaries(id).into_iter().for_each(|name| archive.put(name, ""));
         assert_eq!(archive.choices_at(HOUR + 5), [old, id]);
     }
+}
+
+#[test]
+fn recorded_step_is_ambiguous_before_the_log_continues() {
+    let (mut archive, [old]) = timeline([(10, 0, 5)]);
+    archive.put(Name::Untimed(old, at(51), at(25)), "");
+    assert_eq!(archive.at(24), Ok(old));
+    let Err(PlanError::Clock { choices, .. }) = archive.at(30) else { panic!() };
+    assert!(choices[0].is_covered);
+    assert_eq!((choices[1].skew, choices[1].point), (Some(Skew::Behind), point(60, 60, 25)));
+}
+
+#[test]
+fn slow_capture_does_not_hide_a_later_step() {
+    let (mut archive, [old, new]) = timeline([(10, 0, 5), (60, 40, 2)]);
+    let writer = Some(Writer { capture_ms: 30_000, ..Writer::default() });
+    archive.change(old, |manifest| manifest.writer = writer);
+    assert_eq!(archive.choices_at(45), [old, new]);
+}
+
+/// Release 0.2.0 gave a write after the step the time of the previous one.
+#[test]
+fn last_write_before_a_slow_backup_may_be_from_after_the_step() {
+    let (archive, [old, new]) = timeline([(10, HOUR, 1), (20, 60, 0)]);
+    assert_eq!(archive.choices_at(HOUR + 20), [old, new]);
+}
+
+#[test]
+fn choice_of_a_timeline_has_both_of_its_clocks() {
+    let (mut archive, [old, new]) = timeline([(10, 0, 5), (60, 10, 6)]);
+    let other = archive.chain(2, point(5, 5, 15), 2);
+    assert_eq!(archive.choices_at(20), [old, new, other]);
 }

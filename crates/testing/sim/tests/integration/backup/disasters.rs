@@ -222,6 +222,20 @@ fn time_from_a_correct_clock_is_restored_or_among_the_choices() {
 }
 
 #[test]
+fn step_back_during_an_outage_of_the_store_is_recorded() {
+    let mut world = cluster(1, true);
+    world.members.iter_mut().for_each(|member| member.clock_error_ms = 10_000);
+    world.run_for(2 * INTERVAL);
+    world.members.iter_mut().for_each(|member| member.clock_error_ms = 0);
+    world.outage_until = world.now.0 + seconds(10);
+    world.run_for(seconds(5));
+    let target = Target::Time(world.now.time());
+    world.run_for(2 * INTERVAL);
+    let planned = world.store.catalog().plan(target, None);
+    assert!(matches!(planned, Err(PlanError::Clock { .. })), "{planned:?}");
+}
+
+#[test]
 fn clone_and_twin_get_their_own_timeline_and_are_reported() {
     for (is_clone, has_log, write_percent) in
         [(true, false, 0), (true, false, 30), (true, true, 30), (false, false, 30)]
