@@ -109,10 +109,9 @@ impl Chain {
         Duration::from_millis(writer.map_or(0, |writer| writer.capture_ms))
     }
 
-    /// If the chain ended because the clock was set back, returns its end with the times before and after the step.
-    pub(crate) fn step_back(&self) -> Option<[Point; 2]> {
-        let &(from, to) = self.untimed.iter().find(|(from, to)| from > to)?;
-        Some([from, to].map(|time| Point { time, ..self.end() }))
+    /// Returns the times from and to which the clock was set back. Entries have the first of them until the clock reaches it again.
+    pub(crate) fn steps_back(&self) -> impl Iterator<Item = (Time, Time)> {
+        self.untimed.iter().copied().filter(|(from, to)| from > to)
     }
 
     /// Returns the restorable points that the names show, in order.

@@ -176,7 +176,7 @@ pub enum Name {
     /// An empty object: at this time, the cluster had committed no entry after this index.
     Idle(ChainId, Point),
     /// An empty object: the chain's time marks prove nothing between these times, because the writer lagged or its clock jumped.
-    /// If the second time is the earlier one, the clock was set back to it, and the chain has ended.
+    /// If the second time is the earlier one, the clock was set back to it.
     Untimed(ChainId, Time, Time),
     /// An empty object at the top level, which saves the listing of an old log.
     Summary(ChainId, LogSummary),

@@ -114,11 +114,7 @@ impl Catalog {
         // An unrelated cluster may have existed before its first backup.
         let mut begun = self.family(1);
         let are_related = begun.len() == self.timeline_count();
-        let has_chain =
-            |timeline| self.timeline(timeline).iter().any(|chain| chain.start().time <= time);
-        begun.retain(|timeline| {
-            are_related && (self.began(*timeline) <= time || has_chain(*timeline))
-        });
+        begun.retain(|timeline| are_related && self.began(*timeline) <= time);
         self.successor(&Vec::from_iter(begun))
     }
 
@@ -152,9 +148,8 @@ impl Catalog {
     }
 
     fn began(&self, timeline: usize) -> Time {
-        let backups = self.timeline(timeline).into_iter().filter(|chain| chain.is_full_backup());
-        backups
-            .map(|chain| chain.start().time)
+        let starts = self.timeline(timeline).into_iter().map(|chain| chain.start().time);
+        starts
             .chain(self.lineages(timeline).filter_map(|lineage| lineage.began))
             .min()
             .unwrap_or_default()

@@ -48,7 +48,7 @@ struct Chain {
     /// When the builder got its first entry.
     building_since: Duration,
     waiting: VecDeque<Waiting>,
-    /// The latest time in the backup, or in a segment or idle mark that was queued.
+    /// The latest time in the backup, or in a segment or mark that was queued. No later entry is dated before it.
     timed_until: Time,
     /// The span to record as untimed, before the next object that reaches into it.
     untimed: Option<(Time, Time)>,
@@ -66,6 +66,7 @@ impl Chain {
         (now, time): (Duration, Time),
         segment_bytes: usize,
     ) -> Result<(), FormatError> {
+        let time = time.max(self.timed_until);
         for AppliedEntry { entry, revision } in entries {
             let Some(builder) = &mut self.builder else { break };
             if entry.index.0 <= self.last.index {
@@ -136,6 +137,14 @@ impl Chain {
         }
     }
 
+    /// Queues the mark for a step back of the clock. Until the clock has caught up, entries are dated just after all earlier ones.
+    fn mark_step_back(&mut self, from: Time, to: Time, now: Duration) {
+        self.cut();
+        let from = Time(from.0 + 1).max(self.timed_until);
+        let name = Name::Untimed(self.id, from, to);
+        self.queue(Waiting { name, bytes: Bytes::new(), since: now }, from);
+    }
+
     fn end(&mut self) {
         self.cut();
         self.builder = None;
@@ -202,19 +211,11 @@ impl Chains {
         live.map(|chain| (chain.id, chain.uploaded.index))
     }
 
-    /// Ends the chains if the clock was set back. Their times cannot decrease, so they would date later entries too early.
-    fn end_if_ahead_of(&mut self, now: Duration, time: Time) {
-        let open = self.chains.iter().filter(|chain| chain.builder.is_some());
-        let latest = open.map(|chain| chain.timed_until).fold(self.coverage.latest, Time::max);
-        if latest.since(time) > TIME_ERROR_MAX {
-            for chain in self.chains.iter_mut().filter(|chain| chain.builder.is_some()) {
-                chain.cut();
-                chain.mark_idle(&self.coverage, Duration::ZERO, now);
-                let name = Name::Untimed(chain.id, latest, time);
-                chain.waiting.push_back(Waiting { name, bytes: Bytes::new(), since: now });
-            }
-            self.interrupt("the clock was set back");
-        }
+    /// Returns true if the clock was set back far behind the live chain, whose times cannot decrease.
+    pub(super) fn is_ahead_of(&self, time: Time) -> bool {
+        self.chains
+            .iter()
+            .any(|chain| chain.is_live() && chain.timed_until.since(time) > 10 * TIME_ERROR_MAX)
     }
 
     /// Returns true if a segment or mark waits after a failed upload.
@@ -322,9 +323,13 @@ impl Chains {
         let mut taken = self.feed.take();
         // After the entries: a time mark must not precede an entry that it covers.
         let (now, time) = (clock.now(), clock.time());
-        self.end_if_ahead_of(now, time);
         for applied in &mut taken.entries {
             secrets::remove(&mut applied.entry, self.settings.password_hasher);
+        }
+        if let Some(from) = self.coverage.step_back(now, time) {
+            for chain in self.chains.iter_mut().filter(|chain| chain.builder.is_some()) {
+                chain.mark_step_back(from, time, now);
+            }
         }
         if let Some((from, to)) = self.coverage.check(now, time) {
             for chain in &mut self.chains {

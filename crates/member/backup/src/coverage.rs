@@ -26,14 +26,14 @@ pub(super) struct Coverage {
     is_pending: bool,
     /// The start of the last successful request, and an index that covers all entries that were committed then.
     confirmed: (Moment, u64),
-    /// The latest time of a check.
-    pub(super) latest: Time,
+    /// The time of the last check.
+    checked: Time,
 }
 
 impl Coverage {
     /// Starts again from a survey's confirmation.
     pub(super) fn reset(&mut self, now: Duration, time: Time, index: u64) {
-        (self.confirmed, self.latest) = ((Moment { now, time }, index), time);
+        (self.confirmed, self.checked) = ((Moment { now, time }, index), time);
     }
 
     /// Returns true if a confirmation is due, and notes its start.
@@ -59,11 +59,22 @@ impl Coverage {
         (self.confirmed.1 <= index).then_some(self.confirmed.0.time)
     }
 
+    /// If the clock was set back, returns its time before that, and converts the confirmations to the new clock.
+    pub(super) fn step_back(&mut self, now: Duration, time: Time) -> Option<Time> {
+        if self.checked.since(time) <= TIME_ERROR_MAX {
+            return None;
+        }
+        for moment in [&mut self.requested, &mut self.confirmed.0] {
+            moment.time = Time::from_unix(time.to_unix().saturating_sub(now - moment.now));
+        }
+        Some(std::mem::replace(&mut self.checked, time))
+    }
+
     /// Returns the span that is untimed at this moment, if there is one.
     pub(super) fn check(&mut self, now: Duration, time: Time) -> Option<(Time, Time)> {
-        let (confirmed, before) = (self.confirmed.0, self.latest);
-        self.latest = before.max(time);
-        let (from, to) = (time.min(confirmed.time).min(before), self.latest.max(confirmed.time));
+        let (confirmed, checked) = (self.confirmed.0, std::mem::replace(&mut self.checked, time));
+        let (from, to) =
+            (time.min(confirmed.time).min(checked), time.max(confirmed.time).max(checked));
         (to.since(from).max(now - confirmed.now) > TIME_ERROR_MAX).then_some((from, to))
     }
 }

@@ -308,6 +308,9 @@ impl Backups {
         let time = clock.time();
         self.monitor.check_clock(now, time);
         self.status.last_backup.take_if(|(taken, _)| taken.is_future(time));
+        if self.chains.is_ahead_of(time) {
+            self.survey_at = self.survey_at.min(now);
+        }
         let is_unfit = standing.is_quarantined || now - self.current_at > TAKEOVER_GRACE;
         if self.request.take_if(|request| is_unfit && !request.has_begun).is_some() {
             self.response =

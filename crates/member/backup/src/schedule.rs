@@ -56,7 +56,7 @@ pub(super) struct Situation {
     pub(super) own_backup_age: Option<Duration>,
     /// Time for which the member has left the backup to a peer.
     pub(super) deferred_for: Duration,
-    /// Whether an operator has asked for a backup.
+    /// Whether an operator has asked for a backup, or the live chain must be replaced.
     pub(super) is_forced: bool,
 }
 

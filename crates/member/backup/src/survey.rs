@@ -68,13 +68,14 @@ impl Backups {
         self.monitor.report(Problem::Gap, evidence);
         let is_given_up = std::mem::take(&mut self.continuations.is_given_up);
         let may_be_in_wal = |base: &Base| Some(base.point.index) > self.continuations.wal_lacks;
+        let is_requested = self.request.is_some_and(|request| request.has_begun);
         let situation = Situation {
             live: self.chains.live().map(|(id, _)| id),
             log_end: log_end.filter(|base| may_be_in_wal(base) && !is_given_up),
             gap: gaps.iter().map(|(_, base)| *base).find(may_be_in_wal),
             own_backup_age: self.backed_up_at.map(|at| now - at),
             deferred_for: self.deferred_since.map_or(Duration::ZERO, |since| now - since),
-            is_forced: self.request.is_some_and(|request| request.has_begun),
+            is_forced: is_requested || self.chains.is_ahead_of(survey.current.time),
         };
         let decision = schedule::decide(&self.settings, situation, survey, own);
         self.deferred_since =

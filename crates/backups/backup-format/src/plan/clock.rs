@@ -1,7 +1,7 @@
 //! Decides whether the archive's timestamps can be trusted at a target time.
 //!
 //! Indexes order the states, and clocks only date them. Times never decrease within a chain. A wrong clock shows as a step back that
-//! ended a chain, or as a chain that starts before the time of an older state. Nothing tells whether one clock was slow or the other
+//! a log has recorded, or as a chain that starts before the time of an older state. Nothing tells whether one clock was slow or the other
 //! fast, so the operator chooses.
 
 use std::time::Duration;
@@ -50,37 +50,48 @@ impl Catalog {
             evidence = found.or(evidence);
             choices.extend(readings);
         }
-        evidence
-            .map_or(Ok(()), |[older, newer]| Err(PlanError::Clock { time, older, newer, choices }))
+        evidence.map_or(Ok(()), |(from, to)| Err(PlanError::Clock { time, from, to, choices }))
     }
 
-    /// Returns two points of a timeline whose times are out of order around this time, if there are any, and each clock's reading.
-    fn compare_clocks(&self, chains: &[&Chain], time: Time) -> (Option<[Point; 2]>, Vec<Reading>) {
-        let Some(last) = readings(chains, time, None).pop() else { return (None, Vec::new()) };
-        let since = if last.is_covered { time } else { last.point.time };
-        let step = chains.iter().find_map(|chain| {
-            let [from, to] = chain.step_back()?;
-            let is_plausible = !from.time.is_future(self.now) || chain.covers(time);
-            (to.time <= time && since <= from.time && is_plausible).then_some((chain, [from, to]))
-        });
-        let (mut ahead, mut behind) = (Vec::new(), Vec::new());
-        let mut evidence = step.map(|(_, points)| points);
+    /// Returns where a timeline's times go back around this time, if they do, and each clock's reading.
+    fn compare_clocks(
+        &self,
+        chains: &[&Chain],
+        time: Time,
+    ) -> (Option<(Time, Point)>, Vec<Reading>) {
+        let all = best(chains.iter().filter_map(|chain| read(chain, time, None)).collect());
+        let Some(since) = all.first().map(|last| last.point.time) else { return (None, all) };
+        let step = chains.iter().find_map(|chain| self.step_back(chain, since, time));
+        let (mut evidence, mut ahead, mut behind) = (step, Vec::new(), Vec::new());
         let later = Vec::from_iter(chains.iter().filter(|chain| chain.end().time >= since));
-        for chain in chains.iter().copied().filter(|chain| chain.start().time <= time) {
-            let older = later.iter().find_map(|older| self.contradiction(older, chain, since));
-            evidence = evidence.or(older.map(|older| [older, chain.start()]));
-            let follows_step = step
-                .zip(chain.manifest.base)
-                .is_some_and(|((ended, _), base)| self.depends_on(base.chain, ended.id()));
-            if follows_step || older.is_some() { &mut behind } else { &mut ahead }.push(chain);
+        for chain in chains {
+            let Some(reading) = read(chain, time, Some(Skew::Behind)) else { continue };
+            // A chain's clock may have been corrected after its start.
+            let dated = since.max(reading.point.time);
+            let older = later.iter().find_map(|older| self.contradiction(older, chain, dated));
+            evidence = evidence.or(older.map(|older| (older.time, chain.start())));
+            let follows_step = step.is_some_and(|(_, at)| {
+                at.index <= chain.start().index && at.index < chain.end().index
+            });
+            if let Some((_, at)) = self.step_back(chain, since, time) {
+                let point = if reading.point.index > at.index { reading.point } else { at };
+                behind.push(Reading { point, is_covered: false, ..reading });
+            } else if older.is_some() || follows_step {
+                behind.push(reading);
+                continue;
+            }
+            ahead.extend(read(chain, time, Some(Skew::Ahead)));
         }
-        let skew = Some(Skew::Behind);
-        let mut behind = readings(&behind, time, skew);
-        if let Some((ended, [_, point])) = step.filter(|_| behind.is_empty()) {
-            let (chain, timeline) = (ended.id(), ended.timeline);
-            behind.push(Reading { skew, chain, timeline, point, is_covered: false });
-        }
-        (evidence, [readings(&ahead, time, evidence.and(Some(Skew::Ahead))), behind].concat())
+        (evidence, if evidence.is_some() { [best(ahead), best(behind)].concat() } else { all })
+    }
+
+    /// Returns a recorded step that repeats a part of this span: the time before it, and the point just after it.
+    fn step_back(&self, chain: &Chain, since: Time, until: Time) -> Option<(Time, Point)> {
+        let (from, to) = chain.steps_back().find(|&(from, to)| {
+            to <= until && since <= from && (!from.is_future(self.now) || chain.covers(until))
+        })?;
+        let last = chain.points().take_while(|point| point.time < from).last()?;
+        Some((from, Point { time: to, ..last }))
     }
 
     /// Returns a point of `older` that came before `chain`, but is dated after its start and after `since`.
@@ -116,22 +127,21 @@ impl Catalog {
     }
 }
 
-/// Returns each chain that covers the time, or else the last point before it.
-fn readings(chains: &[&Chain], time: Time, skew: Option<Skew>) -> Vec<Reading> {
-    let read = |chain: &&Chain| {
-        let point = chain.points().filter(|point| point.time <= time).last()?;
-        Some(Reading {
-            skew,
-            chain: chain.id(),
-            timeline: chain.timeline,
-            point,
-            is_covered: chain.covers(time),
-        })
+/// Returns a chain's last state up to this time.
+fn read(chain: &Chain, time: Time, skew: Option<Skew>) -> Option<Reading> {
+    let is_after_step = |point: &Point| {
+        skew == Some(Skew::Ahead) && chain.steps_back().any(|(from, _)| from == point.time)
     };
-    let (mut found, earlier): (Vec<_>, Vec<_>) =
-        chains.iter().filter_map(read).partition(|reading| reading.is_covered);
-    if found.is_empty() {
-        found.extend(earlier.into_iter().max_by_key(|reading| reading.point));
+    let last = chain.points().filter(|point| point.time <= time && !is_after_step(point)).last()?;
+    let (is_covered, member) = (chain.covers(time), chain.manifest.member_name.clone());
+    let point = if is_covered { Point { time, ..last } } else { last };
+    Some(Reading { skew, member, chain: chain.id(), timeline: chain.timeline, point, is_covered })
+}
+
+/// Returns the readings that cover their time, or else the newest one.
+fn best(readings: Vec<Reading>) -> Vec<Reading> {
+    if readings.iter().any(|reading| reading.is_covered) {
+        return readings.into_iter().filter(|reading| reading.is_covered).collect();
     }
-    found
+    Vec::from_iter(readings.into_iter().max_by_key(|reading| reading.point))
 }

@@ -38,15 +38,17 @@ pub enum Skew {
 }
 
 /// The state at a time, by one clock.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reading {
     /// `None` if the clocks of the timeline agree.
     pub skew: Option<Skew>,
+    /// The name of the member with that clock.
+    pub member: String,
     /// The timeline of the chain.
     pub timeline: usize,
     /// The chain that restores it.
     pub chain: ChainId,
-    /// The chain's last point up to the time.
+    /// The chain's last point up to the time. It has that time if the chain covers it.
     pub point: Point,
     /// Whether the chain covers the time.
     pub is_covered: bool,
@@ -100,17 +102,19 @@ pub enum PlanError {
     },
     /// Two clocks disagree about the target's time.
     #[error(
-        "the state at {time} is ambiguous, because a member's clock was wrong or was set back: {older} was followed by {newer}; \
-         to choose a state, use the flags of its line:{}",
-        readings(*time, choices)
+        "the state at {time} is ambiguous, because a member's clock was wrong or was set back: at revision {}, the times go back from \
+         {from} to {}; to choose a state, use the flags of its line:{}",
+        to.revision,
+        to.time,
+        readings(choices)
     )]
     Clock {
         /// The target.
         time: Time,
-        /// A point by the clock that was ahead.
-        older: Point,
-        /// A point after it with an earlier time.
-        newer: Point,
+        /// A time by the clock that was ahead.
+        from: Time,
+        /// A point that came after it, with an earlier time.
+        to: Point,
         /// The result by each clock.
         choices: Vec<Reading>,
     },
@@ -157,22 +161,22 @@ fn list(choices: &[Choice]) -> String {
     choices.iter().map(line).collect()
 }
 
-fn readings(time: Time, choices: &[Reading]) -> String {
-    let line = |&Reading { skew, timeline, chain, point, is_covered }: &Reading| {
-        let clock = match skew {
-            Some(Skew::Ahead) => " by the clock that was ahead,",
-            Some(Skew::Behind) => " by the clock that was behind,",
+fn readings(choices: &[Reading]) -> String {
+    let line = |Reading { skew, member, timeline, chain, point, is_covered }: &Reading| {
+        let skew = match skew {
+            Some(Skew::Ahead) => " while it was ahead",
+            Some(Skew::Behind) => " while it was behind",
             None => "",
         };
-        let state = if is_covered {
-            format!("state at that time: --chain {chain} --to-time {time}")
+        let state = if *is_covered {
+            format!("state at that time: --chain {chain} --to-time {}", point.time)
         } else {
             format!(
                 "last state before it is {point}: --chain {chain} --to-revision {}",
                 point.revision
             )
         };
-        format!("\n  in timeline {timeline},{clock} the {state}")
+        format!("\n  in timeline {timeline}, by the clock of {member}{skew}, the {state}")
     };
     choices.iter().map(line).collect()
 }

@@ -50,9 +50,10 @@ fn refusal_has_the_evidence_and_the_flags_for_each_clock() {
         archive.at(HOUR + 5).unwrap_err().to_string(),
         format!(
             "the state at 2026-12-26T04:00:05Z is ambiguous, because a member's clock was wrong or was set back: \
-             revision 40 (2026-12-26T04:00:30Z) was followed by revision 100 (2026-12-26T03:01:40Z); to choose a state, use the flags of its line:\n  \
-             in timeline 1, by the clock that was ahead, the state at that time: --chain {old} --to-time 2026-12-26T04:00:05Z\n  \
-             in timeline 1, by the clock that was behind, the last state before it is revision 100 (2026-12-26T03:01:40Z): --chain {new} --to-revision 100"
+             at revision 100, the times go back from 2026-12-26T04:00:30Z to 2026-12-26T03:01:40Z; \
+             to choose a state, use the flags of its line:\n  \
+             in timeline 1, by the clock of m1 while it was ahead, the state at that time: --chain {old} --to-time 2026-12-26T04:00:05Z\n  \
+             in timeline 1, by the clock of m1 while it was behind, the last state before it is revision 100 (2026-12-26T03:01:40Z): --chain {new} --to-revision 100"
         )
     );
 }
@@ -115,7 +116,7 @@ fn many_backups_from_a_slow_clock_hide_no_log() {
 }
 
 #[test]
-fn recorded_step_is_ambiguous_before_the_log_continues() {
+fn recorded_step_is_ambiguous_without_a_new_chain() {
     let (mut archive, [old]) = timeline([(10, 0, 5)]);
     archive.put(Name::Untimed(old, at(51), at(25)), "");
     assert_eq!(archive.at(24), Ok(old));
@@ -144,4 +145,19 @@ fn choice_of_a_timeline_has_both_of_its_clocks() {
     let (mut archive, [old, new]) = timeline([(10, 0, 5), (60, 10, 6)]);
     let other = archive.chain(2, point(5, 5, 15), 2);
     assert_eq!(archive.choices_at(20), [old, new, other]);
+}
+
+#[test]
+fn writes_after_a_step_are_not_offered_by_the_old_clock() {
+    let (mut archive, [id]) = timeline([(10, 0, 5)]);
+    archive.put(Name::Untimed(id, at(50), at(25)), "");
+    let Err(PlanError::Clock { choices, .. }) = archive.at(55) else { panic!() };
+    let found = choices.iter().map(|choice| (choice.skew.unwrap(), choice.point.revision));
+    assert!(found.eq([(Skew::Ahead, 50), (Skew::Behind, 60)]), "{choices:?}");
+}
+
+#[test]
+fn clock_that_has_caught_up_is_ahead_of_the_next_slow_one() {
+    let (archive, [_, corrected, slow]) = timeline([(10, 100, 0), (20, 60, 9), (200, 70, 0)]);
+    assert_eq!(archive.choices_at(160), [corrected, slow]);
 }

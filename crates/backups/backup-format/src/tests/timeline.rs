@@ -107,16 +107,3 @@ fn later_restore_is_the_latest_with_a_lower_bump_and_without_its_parent() {
     archive.remove(Name::Manifest(original));
     assert_eq!(archive.chosen(Target::Latest), Some(second));
 }
-
-#[test]
-fn restored_cluster_stays_the_latest_if_its_log_continues_with_an_earlier_time() {
-    let mut archive = Archive::default();
-    let original = archive.recorded(1, &Origin::default(), point(10, 10, 50), 0);
-    let origin = MemberState::restored_from(&original, 100, &archive.catalog()).origin;
-    let restored = archive.recorded(2, &origin, point(5, 100, 60), 0).chain;
-    let base = archive.catalog().chain(restored).map(Chain::as_base);
-    let next = Manifest { base, ..archive.recorded(2, &origin, point(5, 100, 40), 1) };
-    archive.put(Name::Manifest(next.chain), next.encode());
-    archive.put(next.snapshot_name(), backup(1, next.point).1);
-    assert_eq!(archive.catalog().plan(Target::Latest, None).unwrap().last(), &next);
-}

@@ -3,7 +3,7 @@
 //! Every second, a run restores three targets and reads the members' metrics. `SIM_BACKUP_SEEDS` sets the number of runs.
 
 use backup::Problem;
-use backup_format::{PlanError, TIME_ERROR_MAX, Target};
+use backup_format::{PlanError, Skew, TIME_ERROR_MAX, Target};
 
 use super::tests::seconds;
 use super::*;
@@ -208,12 +208,16 @@ fn time_from_a_correct_clock_is_restored_or_among_the_choices() {
                 assert!(world.check_restore(target), "{:?}", catalog.plan(target, None));
                 continue;
             };
-            let right = world.revision_at(Time(time.0 - 3_000))..=world.revision_at(time);
-            let mut restored = choices.iter().filter(|choice| choice.is_covered).map(|choice| {
+            // The correct clock came after a fast one, and before a slow one.
+            let skew = Some(if error_ms > 0 { Skew::Behind } else { Skew::Ahead });
+            let choice = choices.iter().find(|choice| choice.skew == skew).unwrap();
+            let mut point = choice.point;
+            if choice.is_covered {
                 let plan = catalog.plan(target, Some(choice.chain)).unwrap();
-                world.store.restore(&plan, &world.history).unwrap().revision
-            });
-            assert!(restored.any(|revision| right.contains(&revision)), "{time}: {choices:?}");
+                point.revision = world.store.restore(&plan, &world.history).unwrap().revision;
+            }
+            let right = world.revision_at(Time(point.time.0 - 3_000))..=world.revision_at(time);
+            assert!(right.contains(&point.revision), "{time}: {choices:?}");
             choices_checked += 1;
         }
         assert_eq!(world.store.catalog().gaps(), []);
@@ -222,7 +226,7 @@ fn time_from_a_correct_clock_is_restored_or_among_the_choices() {
 }
 
 #[test]
-fn step_back_during_an_outage_of_the_store_is_recorded() {
+fn step_back_during_an_outage_is_recorded_and_interrupts_no_log() {
     let mut world = cluster(1, true);
     world.members.iter_mut().for_each(|member| member.clock_error_ms = 10_000);
     world.run_for(2 * INTERVAL);
@@ -233,6 +237,7 @@ fn step_back_during_an_outage_of_the_store_is_recorded() {
     world.run_for(2 * INTERVAL);
     let planned = world.store.catalog().plan(target, None);
     assert!(matches!(planned, Err(PlanError::Clock { .. })), "{planned:?}");
+    assert!(world.members.iter().all(|member| member.backups.status().interruptions == 0));
 }
 
 #[test]
