@@ -44,7 +44,7 @@ pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent, Pred
 pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck, Stored, Writer};
 pub use name::{ChainId, Encoding, Name, SegmentName, StoreId, TEMPORARY_SUFFIX};
 pub use plan::{Ambiguity, Choice, Nearest, Plan, PlanError, Reading, Skew, Target};
-pub use point::{CLOCK_SKEW_MAX, Point, TIME_ERROR_MAX, Time};
+pub use point::{CLOCK_SKEW_MAX, Point, STEP_BACK_MAX, TIME_ERROR_MAX, Time};
 pub use policy::{Policy, RetentionRules};
 pub use retention::{Deletion, Part, Retention};
 pub use scope::Scope;

@@ -11,6 +11,9 @@ pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
 /// A restore to a time can lack the entries of this long before it. A writer whose last read index is older records an untimed span.
 pub const TIME_ERROR_MAX: Duration = Duration::from_secs(3);
 
+/// Largest step back of the clock that a log waits out. After a larger one, the writer starts a new chain.
+pub const STEP_BACK_MAX: Duration = Duration::from_secs(30);
+
 /// Milliseconds since the Unix epoch, by the clock of the member that wrote the object.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::Log;
-use crate::{Catalog, Chain, ChainId, Name, Retention, Target, Time};
+use crate::{Catalog, Chain, ChainId, Name, Retention, STEP_BACK_MAX, Target, Time};
 
 /// Number of recent chains whose logs are checked for holes. It covers the default retention and a few restarts.
 const RECENT_CHAINS: usize = 8;
@@ -138,10 +138,10 @@ impl Catalog {
         logs.skip(RECENT_CHAINS).filter(|chain| !self.has_summary(chain.id())).take(LOGS_PER_PRUNE)
     }
 
-    /// Returns the logs that may reach this time, whatever the clocks have done. A log without a summary may reach any later time.
+    /// Returns the logs that may reach this time, or step back to it. A log without a summary may reach any later time.
     fn logs_around(&self, time: Time) -> Vec<ChainId> {
         self.newest_of_each_writer(2 * RECENT_CHAINS, |chain| {
-            chain.start().time <= time
+            chain.start().time.since(time) <= STEP_BACK_MAX
                 && (time <= chain.end().time || !self.has_summary(chain.id()))
         })
     }

@@ -113,6 +113,10 @@ pub fn database_at(
 
 fn plan(archive: &mut Archive, target: Target) -> Result<Plan, Failure> {
     let planned = archive.plan(target)?;
+    if let Err(error @ PlanError::Clock { choices, .. }) = &planned {
+        let lines = archive.offer(choices, |point| format!("--to-revision {}", point.revision));
+        return Err(Failure::error(format!("{error}\n{lines}")));
+    }
     let Err(PlanError::NotCovered { earlier, later, .. }) = &planned else {
         return planned.map_err(|error| archive.explain(&error));
     };

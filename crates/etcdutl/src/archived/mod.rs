@@ -26,7 +26,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use backup_format::{Catalog, ChainId, Plan, PlanError, Scope, Target};
+use backup_format::{Catalog, ChainId, Plan, PlanError, Point, Reading, Scope, Skew, Target};
 use backup_store::{BlockingStore, Identities, Location, Options, Store};
 use cmdline::{Failure, Flag, Flags, Kind, flag};
 use gotext::shell_quote;
@@ -174,6 +174,33 @@ impl Archive {
         Ok(self.catalog.plan(target, self.chain))
     }
 
+    /// Returns a line for each clock's reading. `select` returns the flag for a point.
+    fn offer(&self, choices: &[Reading], select: fn(Point) -> String) -> String {
+        let line = |Reading { skew, member, timeline, chain, point, is_covered }: &Reading| {
+            let skew = match skew {
+                Some(Skew::Ahead) => " while it was ahead",
+                Some(Skew::Behind) => " while it was behind",
+                None => "",
+            };
+            let (state, flag) = match is_covered {
+                true => ("state at that time".to_owned(), format!("--to-time {}", point.time)),
+                false => (format!("last state before it is {point}"), select(*point)),
+            };
+            format!(
+                "  in timeline {timeline}, by the clock of {member}{skew}, the {state}: --chain {chain} {flag}\n"
+            )
+        };
+        let advice = match self.catalog.timeline_count() {
+            1 => "Use",
+            _ => "The archive has several timelines, so find yours first. Within it, use",
+        };
+        let lines: String = choices.iter().map(line).collect();
+        format!(
+            "{lines}{advice} the flags for the clock that was right.\nTo see all backups: {}",
+            self.list_command
+        )
+    }
+
     /// Adds the next step to an error.
     fn explain(&self, error: &PlanError) -> Failure {
         let advice = match error {
@@ -197,6 +224,9 @@ impl Archive {
                     last.index
                 )
             }
+            PlanError::Clock { choices, .. } => {
+                self.offer(choices, |point| format!("--to-index {}", point.index))
+            }
             PlanError::Ambiguous { choices, .. } => {
                 let others = (1..=self.catalog.timeline_count())
                     .filter(|timeline| choices.iter().all(|choice| choice.timeline != *timeline));
@@ -206,7 +236,7 @@ impl Archive {
                 });
                 format!("{}To see all backups: {}", lines.collect::<String>(), self.list_command)
             }
-            PlanError::Broken { .. } | PlanError::Clock { .. } | PlanError::NoSuchChain(_) | PlanError::NotCovered { .. } => {
+            PlanError::Broken { .. } | PlanError::NoSuchChain(_) | PlanError::NotCovered { .. } => {
                 format!("To see all backups: {}", self.list_command)
             }
         };

@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use backup_format::{ChainId, FormatError, Name, Point, SegmentBuilder, TIME_ERROR_MAX, Time};
+use backup_format::{ChainId, FormatError, Name, Point, STEP_BACK_MAX, SegmentBuilder, Time};
 use bytes::Bytes;
 
 use super::coverage::Coverage;
@@ -215,7 +215,7 @@ impl Chains {
     pub(super) fn is_ahead_of(&self, time: Time) -> bool {
         self.chains
             .iter()
-            .any(|chain| chain.is_live() && chain.timed_until.since(time) > 10 * TIME_ERROR_MAX)
+            .any(|chain| chain.is_live() && chain.timed_until.since(time) > STEP_BACK_MAX)
     }
 
     /// Returns true if a segment or mark waits after a failed upload.
@@ -328,6 +328,7 @@ impl Chains {
         }
         if let Some(from) = self.coverage.step_back(now, time) {
             for chain in self.chains.iter_mut().filter(|chain| chain.builder.is_some()) {
+                tracing::warn!(chain = %chain.id, %from, to = %time, "the clock was set back, so the archived log has these times twice");
                 chain.mark_step_back(from, time, now);
             }
         }

@@ -65,20 +65,24 @@ impl Catalog {
         let (mut evidence, mut ahead, mut behind) = (step, Vec::new(), Vec::new());
         let later = Vec::from_iter(chains.iter().filter(|chain| chain.end().time >= since));
         for chain in chains {
-            let Some(reading) = read(chain, time, Some(Skew::Behind)) else { continue };
-            // A chain's clock may have been corrected after its start.
-            let dated = since.max(reading.point.time);
-            let older = later.iter().find_map(|older| self.contradiction(older, chain, dated));
-            evidence = evidence.or(older.map(|older| (older.time, chain.start())));
-            let follows_step = step.is_some_and(|(_, at)| {
-                at.index <= chain.start().index && at.index < chain.end().index
-            });
             if let Some((_, at)) = self.step_back(chain, since, time) {
-                let point = if reading.point.index > at.index { reading.point } else { at };
-                behind.push(Reading { point, is_covered: false, ..reading });
-            } else if older.is_some() || follows_step {
-                behind.push(reading);
-                continue;
+                let point = chain
+                    .points()
+                    .filter(|point| point.time <= time && point.index > at.index)
+                    .last()
+                    .unwrap_or(at);
+                behind.push(reading(chain, point, Some(Skew::Behind)));
+            } else if let Some(last) = read(chain, time, Some(Skew::Behind)) {
+                let older =
+                    later.iter().find_map(|older| self.contradiction(older, chain, &last, since));
+                evidence = evidence.or(older);
+                let follows_step = step.is_some_and(|(_, at)| {
+                    at.index <= chain.start().index && at.index < chain.end().index
+                });
+                if older.is_some() || follows_step {
+                    behind.push(last);
+                    continue;
+                }
             }
             ahead.extend(read(chain, time, Some(Skew::Ahead)));
         }
@@ -94,11 +98,26 @@ impl Catalog {
         Some((from, Point { time: to, ..last }))
     }
 
-    /// Returns a point of `older` that came before `chain`, but is dated after its start and after `since`.
-    fn contradiction(&self, older: &Chain, chain: &Chain, since: Time) -> Option<Point> {
-        let start = chain.start();
+    /// Returns a time of `older`, from `since` on, and a point of `chain` that came after it but is dated before it.
+    fn contradiction(
+        &self,
+        older: &Chain,
+        chain: &Chain,
+        last: &Reading,
+        since: Time,
+    ) -> Option<(Time, Point)> {
+        // A chain's clock may have been corrected after its start.
+        let (start, since) = (chain.start(), since.max(last.point.time));
+        let is_later = |point: Point, newer: Point| {
+            point.time >= since
+                && point.time.since(newer.time) > TIME_ERROR_MAX + older.delay(point)
+                && !point.time.is_future(self.now)
+        };
         if older.start().index > start.index {
-            return None;
+            // A log's own marks are better evidence than a backup beside it, whose capture may have been slow.
+            let is_passed = !last.is_covered && older.start().index < last.point.index;
+            return (is_passed && is_later(older.start(), last.point))
+                .then_some((older.start().time, last.point));
         }
         // A lagging member dates entries late, but catches up before it starts a chain.
         let is_timed = |point: &Point| {
@@ -118,12 +137,11 @@ impl Catalog {
             }
             _ => point.index < start.index,
         });
-        let is_later = |point: &Point| {
-            point.time >= since
-                && point.time.since(start.time) > TIME_ERROR_MAX + older.delay(*point)
-                && !point.time.is_future(self.now)
-        };
-        writes.chain(idle).filter(is_later).max()
+        writes
+            .chain(idle)
+            .filter(|point| is_later(*point, start))
+            .map(|point| (point.time, start))
+            .max()
     }
 }
 
@@ -133,9 +151,14 @@ fn read(chain: &Chain, time: Time, skew: Option<Skew>) -> Option<Reading> {
         skew == Some(Skew::Ahead) && chain.steps_back().any(|(from, _)| from == point.time)
     };
     let last = chain.points().filter(|point| point.time <= time && !is_after_step(point)).last()?;
-    let (is_covered, member) = (chain.covers(time), chain.manifest.member_name.clone());
+    let is_covered = chain.covers(time);
     let point = if is_covered { Point { time, ..last } } else { last };
-    Some(Reading { skew, member, chain: chain.id(), timeline: chain.timeline, point, is_covered })
+    Some(Reading { is_covered, ..reading(chain, point, skew) })
+}
+
+fn reading(chain: &Chain, point: Point, skew: Option<Skew>) -> Reading {
+    let member = chain.manifest.member_name.clone();
+    Reading { skew, member, chain: chain.id(), timeline: chain.timeline, point, is_covered: false }
 }
 
 /// Returns the readings that cover their time, or else the newest one.

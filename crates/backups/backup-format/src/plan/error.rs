@@ -103,10 +103,9 @@ pub enum PlanError {
     /// Two clocks disagree about the target's time.
     #[error(
         "the state at {time} is ambiguous, because a member's clock was wrong or was set back: at revision {}, the times go back from \
-         {from} to {}; to choose a state, use the flags of its line:{}",
+         {from} to {}",
         to.revision,
-        to.time,
-        readings(choices)
+        to.time
     )]
     Clock {
         /// The target.
@@ -115,7 +114,7 @@ pub enum PlanError {
         from: Time,
         /// A point that came after it, with an earlier time.
         to: Point,
-        /// The result by each clock.
+        /// The result by each clock. The caller prints them, with the flags of its command.
         choices: Vec<Reading>,
     },
     /// The store refuses a request. The archive may well have the target, so no other point is offered.
@@ -157,26 +156,6 @@ fn nearest(label: &str, points: &[Nearest]) -> String {
 fn list(choices: &[Choice]) -> String {
     let line = |Choice { chain, timeline, cluster_id, start, end }: &Choice| {
         format!("\n  timeline {timeline}, cluster {cluster_id}, {start} to {end}: --chain {chain}")
-    };
-    choices.iter().map(line).collect()
-}
-
-fn readings(choices: &[Reading]) -> String {
-    let line = |Reading { skew, member, timeline, chain, point, is_covered }: &Reading| {
-        let skew = match skew {
-            Some(Skew::Ahead) => " while it was ahead",
-            Some(Skew::Behind) => " while it was behind",
-            None => "",
-        };
-        let state = if *is_covered {
-            format!("state at that time: --chain {chain} --to-time {}", point.time)
-        } else {
-            format!(
-                "last state before it is {point}: --chain {chain} --to-revision {}",
-                point.revision
-            )
-        };
-        format!("\n  in timeline {timeline}, by the clock of {member}{skew}, the {state}")
     };
     choices.iter().map(line).collect()
 }

@@ -44,18 +44,9 @@ fn time_that_the_clock_showed_twice_needs_a_chain() {
 }
 
 #[test]
-fn refusal_has_the_evidence_and_the_flags_for_each_clock() {
-    let (archive, [old, new]) = timeline([(10, HOUR, 3), (100, 100, 0)]);
-    assert_eq!(
-        archive.at(HOUR + 5).unwrap_err().to_string(),
-        format!(
-            "the state at 2026-12-26T04:00:05Z is ambiguous, because a member's clock was wrong or was set back: \
-             at revision 100, the times go back from 2026-12-26T04:00:30Z to 2026-12-26T03:01:40Z; \
-             to choose a state, use the flags of its line:\n  \
-             in timeline 1, by the clock of m1 while it was ahead, the state at that time: --chain {old} --to-time 2026-12-26T04:00:05Z\n  \
-             in timeline 1, by the clock of m1 while it was behind, the last state before it is revision 100 (2026-12-26T03:01:40Z): --chain {new} --to-revision 100"
-        )
-    );
+fn backup_contradicts_the_end_of_a_slow_log_that_has_passed_it() {
+    let (archive, [slow, _]) = timeline([(10, 0, 3), (35, 85, 0)]);
+    assert_eq!(archive.choices_at(80), [slow]);
 }
 
 #[test]
@@ -160,4 +151,12 @@ fn writes_after_a_step_are_not_offered_by_the_old_clock() {
 fn clock_that_has_caught_up_is_ahead_of_the_next_slow_one() {
     let (archive, [_, corrected, slow]) = timeline([(10, 100, 0), (20, 60, 9), (200, 70, 0)]);
     assert_eq!(archive.choices_at(160), [corrected, slow]);
+}
+
+#[test]
+fn step_back_reaches_into_the_previous_chain() {
+    let (mut archive, [first, second, ..]) =
+        timeline([(10, 0, 5), (60, 50, 3), (90, 80, 1), (100, 90, 1)]);
+    archive.put(Name::Untimed(second, at(61), at(40)), "");
+    assert_eq!(archive.choices_at(45), [first, second]);
 }

@@ -448,3 +448,24 @@ fn list_asks_for_a_chain_only_if_a_restore_needs_one() {
     assert!(out.contains("takes timeline 2") && !out.contains("--chain"), "{out}");
     assert_eq!(restore(&folder, "").2, 30);
 }
+
+#[test]
+fn time_that_the_clock_showed_twice_is_refused_with_exact_flags_for_each_state() {
+    let folder = folder();
+    write_chain(&folder, 1, 5, 3);
+    let chain = ChainId::new(point(5).time, 1);
+    let step = Name::Untimed(chain, point(26).time, point(10).time);
+    fs::write(folder.path().join("b").join(step.to_string()), "").unwrap();
+    let error = refusal(&folder, "b --to-time 2026-01-01T00:00:12Z --allow-earlier");
+    assert!(
+        error.contains("at revision 26, the times go back from 2026-01-01T00:00:26Z"),
+        "{error}"
+    );
+    // A revision would include later changes of users and roles.
+    for (skew, flag, keys) in [("ahead", "--to-time", 12), ("behind", "--to-index", 25)] {
+        let line = error.lines().find(|line| line.contains(&format!("m1 while it was {skew}")));
+        let flags = line.unwrap().rsplit_once(": ").unwrap().1;
+        assert!(flags.contains(flag), "{error}");
+        assert_eq!(restore(&folder, flags).2, keys);
+    }
+}

@@ -210,7 +210,8 @@ fn time_from_a_correct_clock_is_restored_or_among_the_choices() {
             };
             // The correct clock came after a fast one, and before a slow one.
             let skew = Some(if error_ms > 0 { Skew::Behind } else { Skew::Ahead });
-            let choice = choices.iter().find(|choice| choice.skew == skew).unwrap();
+            let choice = choices.iter().find(|choice| choice.skew == skew);
+            let choice = choice.unwrap_or_else(|| panic!("{time}: {choices:?}"));
             let mut point = choice.point;
             if choice.is_covered {
                 let plan = catalog.plan(target, Some(choice.chain)).unwrap();
