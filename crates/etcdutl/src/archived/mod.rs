@@ -196,7 +196,8 @@ impl Archive {
         };
         let lines: String = choices.iter().map(line).collect();
         format!(
-            "{lines}{advice} the flags for the clock that was right.\nTo see all backups: {}",
+            "{lines}{advice} the flags for the clock that was right. If it has no line, it dated no state before \
+             that time: choose a revision.\nTo see all backups: {}",
             self.list_command
         )
     }

@@ -40,7 +40,7 @@ pub enum Skew {
 /// The state at a time, by one clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reading {
-    /// `None` if the clocks of the timeline agree.
+    /// `None` if the clock has no part in the disagreement.
     pub skew: Option<Skew>,
     /// The name of the member with that clock.
     pub member: String,
@@ -103,14 +103,16 @@ pub enum PlanError {
     /// Two clocks disagree about the target's time.
     #[error(
         "the state at {time} is ambiguous, because a member's clock was wrong or was set back: at revision {}, the times go back from \
-         {from} to {}",
+         {from}, by the clock of {member}, to {}",
         to.revision,
         to.time
     )]
     Clock {
         /// The target.
         time: Time,
-        /// A time by the clock that was ahead.
+        /// The member whose clock was ahead.
+        member: String,
+        /// A time by that clock.
         from: Time,
         /// A point that came after it, with an earlier time.
         to: Point,

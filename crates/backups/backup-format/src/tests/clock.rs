@@ -160,3 +160,13 @@ fn step_back_reaches_into_the_previous_chain() {
     archive.put(Name::Untimed(second, at(61), at(40)), "");
     assert_eq!(archive.choices_at(45), [first, second]);
 }
+
+#[test]
+fn steady_clock_has_one_reading_and_the_other_member_is_named() {
+    let (mut archive, [_, last, fast]) = timeline([(5, 0, 0), (10, 5, 3), (35, 150, 0)]);
+    archive.change(fast, |manifest| {
+        (manifest.member_id, manifest.member_name) = (MemberId(2), "m2".to_owned());
+    });
+    assert_eq!(archive.choices_at(50), [last]);
+    assert!(archive.at(50).unwrap_err().to_string().contains("by the clock of m2"));
+}
