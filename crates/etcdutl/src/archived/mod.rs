@@ -178,8 +178,8 @@ impl Archive {
     fn offer(&self, choices: &[Reading], select: fn(Point) -> String) -> String {
         let line = |Reading { skew, member, timeline, chain, point, is_covered }: &Reading| {
             let skew = match skew {
-                Some(Skew::Ahead) => " while it was ahead",
-                Some(Skew::Behind) => " while it was behind",
+                Some(Skew::Ahead) => " if the clock that was ahead was right,",
+                Some(Skew::Behind) => " if the clock that was behind was right,",
                 None => "",
             };
             let (state, flag) = match is_covered {
@@ -187,7 +187,7 @@ impl Archive {
                 false => (format!("last state before it is {point}"), select(*point)),
             };
             format!(
-                "  in timeline {timeline}, by the clock of {member}{skew}, the {state}: --chain {chain} {flag}\n"
+                "  in timeline {timeline},{skew} the {state}, as dated by {member}: --chain {chain} {flag}\n"
             )
         };
         let advice = match self.catalog.timeline_count() {
@@ -196,8 +196,8 @@ impl Archive {
         };
         let lines: String = choices.iter().map(line).collect();
         format!(
-            "{lines}{advice} the flags for the clock that was right. If it has no line, it dated no state before \
-             that time: choose a revision.\nTo see all backups: {}",
+            "{lines}{advice} the flags of the line that applies. If none does, or its member dated that state with a wrong \
+             clock, choose a revision.\nTo see all backups: {}",
             self.list_command
         )
     }

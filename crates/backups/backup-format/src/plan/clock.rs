@@ -12,8 +12,8 @@ use crate::{Catalog, Chain, ChainId, Point, TIME_ERROR_MAX, Time};
 /// Longest time that two equal backups cover. Beyond it, a wrong clock is more likely than an idle cluster without backups.
 const UNCHANGED_MAX: Duration = Duration::from_secs(32 * 24 * 3600);
 
-/// The member whose clock was ahead, a time by that clock, and a point that came after it but is dated before it.
-type Evidence = (String, (Time, Point));
+/// A time in the first chain, and a point in the second that came after it but is dated before it.
+type Evidence<'a> = ([&'a Chain; 2], (Time, Point));
 
 impl Catalog {
     /// Returns true if a later backup proves that no key has changed from this chain's end until this time.
@@ -53,21 +53,27 @@ impl Catalog {
             evidence = found.or(evidence);
             choices.extend(readings);
         }
-        evidence.map_or(Ok(()), |(member, (from, to))| {
-            Err(PlanError::Clock { time, member, from, to, choices })
+        evidence.map_or(Ok(()), |(chains, (from, to))| {
+            let [ahead, behind] = chains.map(|chain| chain.manifest.member_name.clone());
+            Err(PlanError::Clock { time, ahead, from, behind, to, choices })
         })
     }
 
     /// Returns where a timeline's times go back around this time, if they do, and each clock's reading.
-    fn compare_clocks(&self, chains: &[&Chain], time: Time) -> (Option<Evidence>, Vec<Reading>) {
+    fn compare_clocks<'a>(
+        &self,
+        chains: &[&'a Chain],
+        time: Time,
+    ) -> (Option<Evidence<'a>>, Vec<Reading>) {
         let all = best(chains.iter().filter_map(|chain| read(chain, time, None)).collect());
         let Some(since) = all.first().map(|last| last.point.time) else { return (None, all) };
-        let step = chains.iter().find_map(|chain| self.step_back(chain, since, time));
-        let (mut evidence, mut ahead, mut behind) = (Vec::new(), Vec::new(), Vec::new());
+        let step = chains
+            .iter()
+            .find_map(|chain| Some(([*chain; 2], self.step_back(chain, since, time)?)));
+        let (mut evidence, mut ahead, mut behind) = (step, Vec::new(), Vec::new());
         let later = Vec::from_iter(chains.iter().filter(|chain| chain.end().time >= since));
         for chain in chains {
-            if let Some((from, at)) = self.step_back(chain, since, time) {
-                evidence.push((chain.manifest.member_name.clone(), (from, at)));
+            if let Some((_, at)) = self.step_back(chain, since, time) {
                 let point = chain
                     .points()
                     .filter(|point| point.time <= time && point.index > at.index)
@@ -75,30 +81,21 @@ impl Catalog {
                     .unwrap_or(at);
                 behind.push(reading(chain, point, Some(Skew::Behind)));
             } else if let Some(last) = read(chain, time, Some(Skew::Behind)) {
-                let known = evidence.len();
-                evidence.extend(later.iter().filter_map(|older| {
-                    let found = self.contradiction(older, chain, &last, since)?;
-                    Some((older.manifest.member_name.clone(), found))
-                }));
-                let follows_step = step.is_some_and(|(_, at)| {
+                let older = later.iter().find_map(|older| {
+                    Some(([**older, *chain], self.contradiction(older, chain, &last, since)?))
+                });
+                evidence = evidence.or(older);
+                let follows_step = step.is_some_and(|(_, (_, at))| {
                     at.index <= chain.start().index && at.index < chain.end().index
                 });
-                if evidence.len() > known || follows_step {
+                if older.is_some() || follows_step {
                     behind.push(last);
                     continue;
                 }
             }
             ahead.extend(read(chain, time, Some(Skew::Ahead)));
         }
-        // The earlier chains of other members have no part in the disagreement.
-        ahead.retain_mut(|last| {
-            let is_ahead = last.point.time >= since
-                || evidence.iter().any(|(member, _)| *member == last.member);
-            last.skew.take_if(|_| !is_ahead);
-            is_ahead || behind.iter().all(|later| later.member != last.member)
-        });
-        let choices = if evidence.is_empty() { all } else { [best(ahead), best(behind)].concat() };
-        (evidence.pop(), choices)
+        (evidence, if evidence.is_some() { [best(ahead), best(behind)].concat() } else { all })
     }
 
     /// Returns a recorded step that repeats a part of this span: the time before it, and the point just after it.

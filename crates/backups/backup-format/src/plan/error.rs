@@ -40,9 +40,9 @@ pub enum Skew {
 /// The state at a time, by one clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reading {
-    /// `None` if the clock has no part in the disagreement.
+    /// The clock that is taken to be right; `None` if the clocks of the timeline agree.
     pub skew: Option<Skew>,
-    /// The name of the member with that clock.
+    /// The member that dated the state.
     pub member: String,
     /// The timeline of the chain.
     pub timeline: usize,
@@ -103,7 +103,7 @@ pub enum PlanError {
     /// Two clocks disagree about the target's time.
     #[error(
         "the state at {time} is ambiguous, because a member's clock was wrong or was set back: at revision {}, the times go back from \
-         {from}, by the clock of {member}, to {}",
+         {from} ({ahead}, ahead) to {} ({behind}, behind)",
         to.revision,
         to.time
     )]
@@ -111,9 +111,11 @@ pub enum PlanError {
         /// The target.
         time: Time,
         /// The member whose clock was ahead.
-        member: String,
+        ahead: String,
         /// A time by that clock.
         from: Time,
+        /// The member whose clock was behind. It may be the same.
+        behind: String,
         /// A point that came after it, with an earlier time.
         to: Point,
         /// The result by each clock. The caller prints them, with the flags of its command.

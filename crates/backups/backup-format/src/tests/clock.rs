@@ -162,11 +162,12 @@ fn step_back_reaches_into_the_previous_chain() {
 }
 
 #[test]
-fn steady_clock_has_one_reading_and_the_other_member_is_named() {
-    let (mut archive, [_, last, fast]) = timeline([(5, 0, 0), (10, 5, 3), (35, 150, 0)]);
+fn both_members_are_named_and_either_may_be_right() {
+    let (mut archive, [first, last, fast]) = timeline([(5, 0, 0), (10, 5, 3), (35, 150, 0)]);
     archive.change(fast, |manifest| {
         (manifest.member_id, manifest.member_name) = (MemberId(2), "m2".to_owned());
     });
-    assert_eq!(archive.choices_at(50), [last]);
-    assert!(archive.at(50).unwrap_err().to_string().contains("by the clock of m2"));
+    assert_eq!(archive.choices_at(50), [first, last]);
+    let error = archive.at(50).unwrap_err().to_string();
+    assert!(error.contains("(m2, ahead)") && error.contains("(m1, behind)"), "{error}");
 }

@@ -463,7 +463,7 @@ fn time_that_the_clock_showed_twice_is_refused_with_exact_flags_for_each_state()
     );
     // A revision would include later changes of users and roles.
     for (skew, flag, keys) in [("ahead", "--to-time", 12), ("behind", "--to-index", 25)] {
-        let line = error.lines().find(|line| line.contains(&format!("m1 while it was {skew}")));
+        let line = error.lines().find(|line| line.contains(&format!("{skew} was right")));
         let flags = line.unwrap().rsplit_once(": ").unwrap().1;
         assert!(flags.contains(flag), "{error}");
         assert_eq!(restore(&folder, flags).2, keys);
