@@ -196,8 +196,8 @@ impl Archive {
         };
         let lines: String = choices.iter().map(line).collect();
         format!(
-            "{lines}{advice} the flags of the line that applies. If none does, or its member dated that state with a wrong \
-             clock, choose a revision.\nTo see all backups: {}",
+            "{lines}{advice} the flags of the line that applies. If none does, or if your time or that line's time is from a \
+             wrong clock, use --to-revision.\nTo see all backups: {}",
             self.list_command
         )
     }
