@@ -20,10 +20,12 @@
 //!   once (Raft thesis, section 10.2.1);
 //! - a request that this member proposed reaches the state machine without being decoded again, but only if the committed entry
 //!   has the index and term under which it was proposed;
+//! - a proposal is reported as [dropped](Effect::Dropped) at most once, and only if it can never be committed (`proposed`, `forwarded`);
 //! - a leader keeps the entries that its followers still need, in memory or in the WAL (`retention`);
 //! - the log in memory stays within [`Limits`] while the WAL or the state machine hangs, if the caller asks [`Replica::is_full`];
 //! - [`Status::reads_locally`] is set only while a read of the applied state is linearizable without contacting other members.
 
+mod forwarded;
 mod limits;
 mod proposed;
 mod retention;
@@ -40,6 +42,7 @@ use raft::{
     Peer, Ready, Role, SharedTrace, Snapshot, SplitMix64, StepError, Storage as _, Term,
 };
 
+use forwarded::Forwarded;
 pub use limits::{Limits, RESTART_BYTES};
 use proposed::Proposed;
 use retention::{LogCompaction, Retention};
@@ -66,7 +69,7 @@ pub struct Setup {
     pub election_ticks: u32,
     /// Whether to ask for votes before raising the term.
     pub pre_vote: bool,
-    /// Seed for the random part of the election timeout. Must be different for each member.
+    /// Seed for the election timeout and the sequence numbers of proposals. Must be different for each member and each start.
     pub seed: u64,
     /// Receives the log lines of the raft core.
     pub trace: SharedTrace,
@@ -158,6 +161,10 @@ pub enum Input {
     },
     /// A message to that member was lost.
     Unreachable(NodeId),
+    /// No byte of this forwarded proposal has left this member, and none will.
+    NotSent(Message),
+    /// That member's process seems to be gone. See [`Core::report_gone`].
+    Gone(NodeId),
     /// The entries of an [`Effect::Fetch`], or none if they cannot be read. Comes once for each.
     Fetched(Fetch, Vec<Entry>),
     /// The message for an [`Effect::SendSnapshot`] is complete. Report it before [`Input::SnapshotSent`]; otherwise this member
@@ -267,6 +274,7 @@ pub struct Follower {
 pub struct Replica {
     core: Core<MemoryStorage>,
     proposed: Proposed,
+    forwarded: Forwarded,
     status: Status,
     /// Number of snapshots that are being sent to each member.
     transfers: BTreeMap<NodeId, u32>,
@@ -308,8 +316,10 @@ impl Replica {
             peers if setup.omits_bootstrap_ids => core.bootstrap_without_ids(peers)?,
             peers => core.bootstrap(peers)?,
         }
+        let applied = EntryId { term: Term::ZERO, index: core.applied_index() };
         Ok(Self {
             core,
+            forwarded: Forwarded::new(setup.seed, applied),
             proposed: Proposed::default(),
             status: Status::default(),
             transfers: BTreeMap::new(),
@@ -398,6 +408,8 @@ impl Replica {
                 effects.push(Effect::SendSnapshot(Message { from, to, term, body }));
             }
             Input::Unreachable(id) => self.core.report_unreachable(id),
+            Input::NotSent(message) => self.not_sent(&message, effects),
+            Input::Gone(id) => self.core.report_gone(id),
             Input::Fetched(fetch, entries) => self.fetched(fetch, entries),
             Input::SnapshotMade { to, index } => self.core.snapshot_made(to, index),
             Input::SnapshotSent { to, is_taken } => self.snapshot_sent(to, is_taken),
@@ -539,6 +551,13 @@ impl Replica {
     }
 
     fn propose(&mut self, proposal: Proposal, effects: &mut Vec<Effect>) {
+        if self.core.leader_fences() {
+            match self.core.propose_fenced(proposal.data.clone(), self.forwarded.next_sequence()) {
+                Ok(()) => self.forwarded.push(&proposal.data, self.core.term()),
+                Err(_) => effects.push(Effect::Dropped { request_id: proposal.request_id }),
+            }
+            return;
+        }
         let was_leader = self.core.is_leader();
         if self.core.propose(proposal.data).is_err() {
             effects.push(Effect::Dropped { request_id: proposal.request_id });
@@ -548,6 +567,17 @@ impl Replica {
         if was_leader {
             let id = EntryId { term: self.core.term(), index: self.core.last_index() };
             self.proposed.push(id, proposal.request_id, proposal.request);
+        }
+    }
+
+    fn not_sent(&mut self, message: &Message, effects: &mut Vec<Effect>) {
+        // A proposal that this member only passed on has no waiter here.
+        if let Body::Propose { entries } = &message.body
+            && let [entry] = entries.as_slice()
+            && message.from == self.core.id()
+            && let Some(request_id) = self.forwarded.not_sent(entry, message.term)
+        {
+            effects.push(Effect::Dropped { request_id });
         }
     }
 
@@ -645,7 +675,8 @@ impl Replica {
                 .entries
                 .into_iter()
                 .map(|entry| {
-                    let lost = |request_id| effects.push(Effect::Dropped { request_id });
+                    let mut lost = |request_id| effects.push(Effect::Dropped { request_id });
+                    self.forwarded.committed(&entry, &mut lost);
                     Committed { request: self.proposed.take(entry.id(), lost), entry }
                 })
                 .collect();

@@ -23,6 +23,10 @@ use crate::{
 /// Context of a vote request during a leadership transfer.
 const TRANSFER_CONTEXT: &[u8] = b"CampaignTransfer";
 
+/// `rejectHint` of a heartbeat whose sender takes fenced proposals. etcd neither sets nor reads that field there. The value is no
+/// possible index, in case a later version does.
+const FENCES: u64 = u64::MAX;
+
 /// Encodes a message for a peer.
 pub fn encode_message(message: &Message) -> Vec<u8> {
     message_to_proto(message).encode_to_vec()
@@ -77,7 +81,8 @@ pub fn message_to_proto(message: &Message) -> pb::Message {
             proto.snapshot = snapshot_to_proto(snapshot);
             pb::MessageType::MsgSnap
         }
-        Body::Heartbeat { commit, context } => {
+        Body::Heartbeat { commit, context, fences } => {
+            proto.reject_hint = if *fences { FENCES } else { 0 };
             proto.commit = commit.0;
             proto.context = some_unless_empty(context);
             pb::MessageType::MsgHeartbeat
@@ -146,6 +151,7 @@ pub fn message_from_proto(proto: pb::Message) -> Result<Message, CodecError> {
             Body::Snapshot(Box::new(snapshot))
         }
         pb::MessageType::MsgHeartbeat => Body::Heartbeat {
+            fences: proto.reject_hint == FENCES,
             commit: LogIndex(proto.commit),
             context: proto.context.unwrap_or_default(),
         },

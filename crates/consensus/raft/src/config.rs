@@ -39,6 +39,7 @@ pub enum CompatMode {
     /// - a follower's configuration change waits at the leader if the one before it is committed, but not applied there yet;
     /// - reads share rounds of heartbeats to the voters, with one round under way at a time;
     /// - an acknowledgement is not sent if a newer one covers it, or if the append only raised the commit index;
+    /// - a leader announces that it takes fenced proposals;
     /// - a learner forgets a leader that has been silent for an election timeout;
     /// - election timeouts allow for the time that votes take to sync;
     /// - a follower that answers heartbeats and no appends gets one empty append per heartbeat interval, and no entries twice.

@@ -17,17 +17,25 @@ pub struct Message {
     /// The sender. A forwarded proposal or read request keeps the id of the member where it was made; in a
     /// forwarded [`Body::TransferLeader`] this is the member that is to become the leader.
     pub from: NodeId,
-    /// The sender's term, or the term that a pre-vote is about. Zero on [`Body::Propose`] and [`Body::ReadIndex`],
-    /// which belong to no term.
+    /// The sender's term, or the term that a pre-vote is about. Zero on [`Body::ReadIndex`], and on a [`Body::Propose`]
+    /// that is not [fenced](Message::is_fenced).
     pub term: Term,
     /// The kind of the message with its fields.
     pub body: Body,
 }
 
+impl Message {
+    /// Returns whether this is a proposal that may only be appended in the message's term. See [`crate::Core::propose_fenced`].
+    pub fn is_fenced(&self) -> bool {
+        matches!(self.body, Body::Propose { .. }) && self.term != Term::ZERO
+    }
+}
+
 /// The kinds of messages with their fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// A follower forwards proposals to the leader. Terms and indexes of the entries are zero.
+    /// A follower forwards proposals to the leader. Terms and indexes of the entries are zero, except for the sequence
+    /// number of a fenced proposal.
     Propose {
         /// The entries to append; never empty.
         entries: Vec<Entry>,
@@ -63,6 +71,8 @@ pub enum Body {
         commit: LogIndex,
         /// Echoed by the follower; the leader uses it to confirm reads. Leaders before 3.7 send arbitrary bytes.
         context: Bytes,
+        /// Whether the leader takes [fenced](Message::is_fenced) proposals.
+        fences: bool,
     },
     /// The response to [`Body::Heartbeat`].
     HeartbeatResponse {

@@ -4,7 +4,8 @@
 //! proposals wait here:
 //! - all of them, while this member leads and has too many entries to write and apply;
 //! - large ones, while too much waits for a commit of the database. Small ones go on: a lease or an alarm may be among them;
-//! - forwarded ones, while leadership is being transferred. They then go to the new leader.
+//! - forwarded ones, while leadership is being transferred. Plain ones then go to the new leader. Fenced ones are dropped, and
+//!   their senders propose them again.
 //!
 //! Each member limits the large proposals that its clients have in progress, so the queue has room for that much from each member.
 

@@ -8,7 +8,6 @@ use raft::{Body, Message, NodeId};
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
-use super::Shared;
 use super::codec::StreamKind;
 use super::incoming::Incoming;
 use super::outgoing::{Outgoing, Pushed};
@@ -20,6 +19,7 @@ use super::queue::Queue;
 use super::status::Status;
 use super::stream_writer::{Connection, StreamWriter};
 use super::urls::Urls;
+use super::{Shared, report_unsent};
 
 /// Whether this member counts the other one as a member of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,11 +135,16 @@ impl Channels {
         {
             unsent = match stream.push(unsent) {
                 Ok(Pushed::Queued(connection)) => return Ok(Some(connection)),
-                Ok(Pushed::Full) => return Err("stream"),
+                Ok(Pushed::Refused(unsent)) => {
+                    report_unsent(&*self.shared.host, [unsent]);
+                    return Err("stream");
+                }
                 Err(unsent) => unsent,
             };
         }
-        self.posts.push(unsent).map(|()| None).map_err(|_| "pipeline")
+        let Err(unsent) = self.posts.push(unsent) else { return Ok(None) };
+        report_unsent(&*self.shared.host, [unsent]);
+        Err("pipeline")
     }
 
     /// Opens a stream that the member requested and returns its writer; `None` if these channels are stopped.

@@ -70,6 +70,12 @@ pub enum DialError {
 }
 
 impl DialError {
+    /// Returns true if the member's machine has answered that nothing listens at the address.
+    pub(crate) fn is_connection_refused(&self) -> bool {
+        matches!(self, Self::Tcp(dial::DialError::Connect { source, .. }) | Self::Unix { source, .. }
+            if source.kind() == io::ErrorKind::ConnectionRefused)
+    }
+
     fn new(error: httpclient::DialError, url: &Url) -> Self {
         use httpclient::DialError as Cause;
         match error {

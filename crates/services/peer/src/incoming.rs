@@ -70,6 +70,8 @@ impl Incoming {
         // A failing peer is tried ten times a second, so the log line is rate-limited.
         let refusals = LogThrottle::default();
         let mut not_admitted = 0_u64;
+        // Set until the loss is reported. A firewall that always refuses this direction says nothing about the peer.
+        let mut has_lost_stream = false;
         loop {
             let next_try = Instant::now() + TRY_INTERVAL;
             tracing::debug!(from = %self.shared.identity.member_id, to = %self.peer, "dial stream reader");
@@ -81,6 +83,13 @@ impl Incoming {
                         return;
                     }
                     self.status.stream_closed(&channel, &ended);
+                    has_lost_stream = true;
+                }
+                Err(AskError::Dial(error)) if error.is_connection_refused() => {
+                    self.status.failed(&channel, "dial", &error);
+                    if !self.status.has_stream() && std::mem::take(&mut has_lost_stream) {
+                        self.shared.host.gone(self.peer);
+                    }
                 }
                 Err(AskError::Removed) => {
                     self.status.failed(&channel, "dial", &AskError::Removed);

@@ -31,6 +31,7 @@
 //!
 //! Invariants
 //! - each message goes to a single channel; on a stream, messages of a kind keep their order;
+//! - a message is sent at most once, and [`Host::not_sent`] gets only those that were never written to a socket;
 //! - a stream that this member writes has at most one connection: a newer one ends the older;
 //! - a received database gets its final name only when it is durable, and raft gets no snapshot without its database;
 //! - strangers can use only bounded resources: connections, those of them without a request yet, the time for a request to
@@ -118,6 +119,10 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     fn deliver(&self, message: Message) -> Delivery;
     /// Reports that messages to that member were lost.
     fn unreachable(&self, to: NodeId);
+    /// Gives back a forwarded proposal of which no byte was sent.
+    fn not_sent(&self, _proposal: Message) {}
+    /// Reports that all streams from that member have closed, and that it then refused a connection.
+    fn gone(&self, _member: NodeId) {}
     /// Reports whether a snapshot reached that member. Called exactly once for each snapshot.
     fn snapshot_sent(&self, to: NodeId, ok: bool);
     /// Makes room for the next bytes of an incoming snapshot. May block.
@@ -338,6 +343,7 @@ impl Transport {
             match known.get(message.to.0) {
                 Some(_) if known.is_disconnected || !self.shared.callers.admits(message.to.0) => {
                     self.shared.host.unreachable(message.to);
+                    report_unsent(&*self.shared.host, [message]);
                 }
                 Some(remote) => {
                     if let Some(stream) = remote.queue(message)
@@ -573,6 +579,15 @@ impl Transport {
 impl Known {
     fn get(&self, id: u64) -> Option<&Arc<Channels>> {
         self.peers.get(&id).or_else(|| self.remotes.get(&id))
+    }
+}
+
+/// Gives the proposals among these unsent messages back to the host. Raft repeats the other kinds by itself.
+fn report_unsent(host: &dyn Host, messages: impl IntoIterator<Item = Message>) {
+    for message in messages {
+        if message.body.kind() == MessageKind::Propose {
+            host.not_sent(message);
+        }
     }
 }
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use locks::Mutex;
 use raft::{Message, NodeId};
 
-use super::Host;
 use super::codec::StreamKind;
-use super::queue::{Queue, Refused};
+use super::queue::Queue;
 use super::status::Status;
 use super::stream_writer::{Connection, StreamWriter};
+use super::{Host, report_unsent};
 
 /// Messages that wait for a stream, as in etcd.
 const QUEUE_MESSAGES: usize = 4096;
@@ -41,8 +41,8 @@ struct Link {
 pub(crate) enum Pushed {
     /// The message was queued. It waits for [`Connection::write_queued`].
     Queued(Arc<Connection>),
-    /// The message was dropped.
-    Full,
+    /// The message found the queue full, or the connection has closed in the meantime.
+    Refused(Message),
 }
 
 impl Outgoing {
@@ -61,8 +61,7 @@ impl Outgoing {
         let Some(connection) = self.link.lock().connection.clone() else { return Err(message) };
         Ok(match connection.queue.push(message) {
             Ok(()) => Pushed::Queued(connection),
-            // The connection closed in the meantime, so the message is lost like all others in its queue.
-            Err(Refused::Full | Refused::Closed) => Pushed::Full,
+            Err(message) => Pushed::Refused(message),
         })
     }
 
@@ -81,7 +80,9 @@ impl Outgoing {
         let replaced = link.connection.replace(Arc::clone(&connection));
         drop(link);
         if let Some(replaced) = replaced {
-            if replaced.close() > 0 {
+            let unsent = replaced.close();
+            if !unsent.is_empty() {
+                report_unsent(&*self.host, unsent);
                 self.host.unreachable(self.peer);
             }
             tracing::warn!(
@@ -124,7 +125,7 @@ impl Outgoing {
         }
         link.connection = None;
         drop(link);
-        connection.close();
+        report_unsent(&*self.host, connection.close());
         self.status.figures().send_failures.count();
         self.status.failed(&self.kind.to_string(), "write", &"the connection was closed");
         // Messages already written to the socket may be lost too, so report this even if the queue is empty.

@@ -10,7 +10,7 @@ use super::client::{Answer, CallError, Question};
 use super::queue::Queue;
 use super::status::Status;
 use super::urls::Urls;
-use super::{Shared, Timeouts};
+use super::{Shared, Timeouts, report_unsent};
 
 /// Concurrent requests to a peer, as in etcd.
 pub(crate) const SENDERS: usize = 4;
@@ -57,11 +57,13 @@ impl Sender {
             self.urls.failed(&url);
             self.status.figures().send_failures.count();
             self.status.failed("pipeline", "write", &error);
+            self.shared.host.unreachable(message.to);
             match error {
+                // After any other error, the peer may have the message.
+                PostError::Call(CallError::Dial(_)) => report_unsent(&*self.shared.host, [message]),
                 PostError::Removed => self.shared.host.removed_from_cluster(message.to.0),
                 PostError::Call(_) | PostError::Refused { .. } => {}
             }
-            self.shared.host.unreachable(message.to);
         }
     }
 

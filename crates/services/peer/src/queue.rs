@@ -13,8 +13,8 @@ use raft::{Body, Message};
 
 use super::codec::estimated_bytes;
 
-/// Forwarded proposals are accepted up to this length, even if the queue's capacity is smaller: raft does not send a lost
-/// proposal again, and its client would only get a timeout. Until the first stream to a new leader is open, all proposals go
+/// Forwarded proposals are accepted up to this length, even if the queue's capacity is smaller: the client of a refused
+/// proposal waits for a heartbeat interval at least. Until the first stream to a new leader is open, all proposals go
 /// by POST.
 const PROPOSALS_MAX: usize = 4096;
 
@@ -51,38 +51,29 @@ impl State {
     }
 }
 
-/// Reasons why a message was not queued.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refused {
-    /// The queue has reached its capacity.
-    Full,
-    /// The connection is gone.
-    Closed,
-}
-
 impl Queue {
     /// Creates an empty queue for `capacity` messages, with at most `bulk_bytes_max` in appends.
     pub(crate) fn new(capacity: usize, bulk_bytes_max: usize) -> Self {
         Self { capacity, bulk_bytes_max, state: Mutex::default() }
     }
 
-    /// Queues the message.
-    pub(crate) fn push(&self, message: Message) -> Result<(), Refused> {
+    /// Queues the message. Returns it if the queue is full or closed.
+    pub(crate) fn push(&self, message: Message) -> Result<(), Message> {
         let mut state = self.state.lock();
         if state.is_closed {
-            return Err(Refused::Closed);
+            return Err(message);
         }
         let is_proposal = matches!(message.body, Body::Propose { .. });
         let capacity = if is_proposal { self.capacity.max(PROPOSALS_MAX) } else { self.capacity };
         if state.urgent.len() + state.bulk.len() >= capacity {
-            return Err(Refused::Full);
+            return Err(message);
         }
         if is_proposal {
             state.bulk.push_back(message);
         } else if matches!(message.body, Body::Append { .. }) {
             let bulk_bytes = state.bulk_bytes + estimated_bytes(&message);
             if bulk_bytes > self.bulk_bytes_max && state.bulk_bytes > 0 {
-                return Err(Refused::Full);
+                return Err(message);
             }
             state.bulk_bytes = bulk_bytes;
             state.bulk.push_back(message);
@@ -128,16 +119,15 @@ impl Queue {
         self.state.lock().is_closed
     }
 
-    /// Closes the queue: drops queued messages, refuses new ones, and wakes waiting tasks. Returns the number of dropped
-    /// messages.
-    pub(crate) fn close(&self) -> usize {
+    /// Closes the queue: refuses new messages, and wakes waiting tasks. Returns the messages that were queued.
+    pub(crate) fn close(&self) -> Vec<Message> {
         let mut state = self.state.lock();
         state.is_closed = true;
-        let dropped = (std::mem::take(&mut state.urgent), std::mem::take(&mut state.bulk));
+        let unsent = std::iter::from_fn(|| state.pop()).collect();
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
         wake_all(waiting);
-        dropped.0.len() + dropped.1.len()
+        unsent
     }
 }
 
@@ -171,13 +161,13 @@ mod tests {
         };
         let heartbeat = message(Body::HeartbeatResponse { context: Bytes::new() });
         assert_eq!(queue.push(append(10_000)), Ok(()), "an empty queue accepts any size");
-        assert_eq!(queue.push(append(1)), Err(Refused::Full));
+        assert_eq!(queue.push(append(1)), Err(append(1)));
         assert_eq!(queue.push(heartbeat.clone()), Ok(()));
         assert_eq!(queue.take_one().await, Some(heartbeat));
-        assert_eq!(queue.push(append(1)), Err(Refused::Full));
+        assert_eq!(queue.push(append(1)), Err(append(1)));
         assert_eq!(queue.take_one().await, Some(append(10_000)));
         let pushed = [1_000; 3].map(|bytes| queue.push(append(bytes)));
-        assert_eq!(pushed, [Ok(()), Ok(()), Err(Refused::Full)]);
+        assert_eq!(pushed, [Ok(()), Ok(()), Err(append(1_000))]);
     }
 
     #[test]
@@ -186,10 +176,10 @@ mod tests {
         let heartbeat = || message(Body::HeartbeatResponse { context: Bytes::new() });
         let proposal = || message(Body::Propose { entries: vec![Entry::default()] });
         assert_eq!([queue.push(heartbeat()), queue.push(heartbeat())], [Ok(()), Ok(())]);
-        assert_eq!(queue.push(heartbeat()), Err(Refused::Full));
+        assert_eq!(queue.push(heartbeat()), Err(heartbeat()));
         for _ in 2..PROPOSALS_MAX {
             assert_eq!(queue.push(proposal()), Ok(()));
         }
-        assert_eq!(queue.push(proposal()), Err(Refused::Full));
+        assert_eq!(queue.push(proposal()), Err(proposal()));
     }
 }

@@ -87,6 +87,11 @@ impl Status {
         self.lock().active_since
     }
 
+    /// Returns true if this member reads a stream from the peer.
+    pub(crate) fn has_stream(&self) -> bool {
+        self.lock().streams > 0
+    }
+
     pub(crate) fn losses(&self) -> [Option<Instant>; 2] {
         self.lock().losses
     }

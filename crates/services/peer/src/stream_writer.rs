@@ -62,11 +62,11 @@ impl Connection {
         }
     }
 
-    /// Drops the queued messages and ends the stream. Returns the number of dropped messages.
-    pub(crate) fn close(&self) -> usize {
-        let dropped = self.queue.close();
+    /// Ends the stream, and returns the messages that were still queued.
+    pub(crate) fn close(&self) -> Vec<Message> {
+        let unsent = self.queue.close();
         self.wake.notify_one();
-        dropped
+        unsent
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Output>> {

@@ -125,15 +125,18 @@ enum Run {
         #[arg(long, default_value = "ours")]
         kind: String,
     },
-    /// Kills the leader repeatedly, and measures the time until writes are accepted again.
+    /// Kills or freezes the leader repeatedly, and measures what that does to writes at the followers.
     Failover {
         /// The binaries: as for `roll`.
         #[arg(long, default_value = "ours,ours,ours")]
         kinds: String,
-        /// Number of kills.
+        /// How the leader fails.
+        #[arg(long, value_enum, default_value = "kill")]
+        fault: failover::Fault,
+        /// Number of faults.
         #[arg(long, default_value_t = 100)]
         rounds: usize,
-        /// Fail if that takes more than two election timeouts. This needs an otherwise idle machine.
+        /// Fail if a write fails, or none succeeds for two election timeouts. This needs an otherwise idle machine.
         #[arg(long)]
         check_latency: bool,
     },
@@ -247,8 +250,8 @@ async fn run_in(arguments: &Arguments, seed: u64, folder: &Path) -> Result<()> {
             let kinds = Kind::parse_list(kinds)?;
             run_faults(&setup, kinds, *cycles, faults.as_deref()).await?;
         }
-        Run::Failover { kinds, rounds, check_latency } => {
-            let report = run_failover(&setup, &Kind::parse_list(kinds)?, *rounds).await?;
+        Run::Failover { kinds, fault, rounds, check_latency } => {
+            let report = run_failover(&setup, &Kind::parse_list(kinds)?, *fault, *rounds).await?;
             if *check_latency {
                 report.check()?;
             }
@@ -298,14 +301,20 @@ async fn run_faults(
     Ok(())
 }
 
-async fn run_failover(setup: &Setup, kinds: &[Kind], rounds: usize) -> Result<failover::Report> {
-    let report = failover::run(setup, kinds, rounds).await?;
+async fn run_failover(
+    setup: &Setup,
+    kinds: &[Kind],
+    fault: failover::Fault,
+    rounds: usize,
+) -> Result<failover::Report> {
+    let report = failover::run(setup, kinds, fault, rounds).await?;
     println!(
-        "{rounds} leaders killed: writes accepted again after {:.2?} (p50), {:.2?} (p99), {:.2?} (longest); {} elections split",
+        "{rounds} failovers: writes accepted again after {:.2?} (p50), {:.2?} (p99), {:.2?} (longest); {} elections split",
         report.percentile(50),
         report.percentile(99),
         report.percentile(100),
         report.splits()
     );
+    println!("{} writes failed; the slowest took {:.2?}", report.failed(), report.slowest());
     Ok(report)
 }

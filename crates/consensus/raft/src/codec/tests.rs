@@ -258,8 +258,11 @@ fn any_body() -> impl Strategy<Value = Body> {
         any::<bool>().prop_map(|reject| Body::VoteResponse { reject }),
         any::<bool>().prop_map(|reject| Body::PreVoteResponse { reject }),
         any_snapshot().prop_map(|snapshot| Body::Snapshot(Box::new(snapshot))),
-        (any::<u64>(), any_bytes())
-            .prop_map(|(commit, context)| Body::Heartbeat { commit: LogIndex(commit), context }),
+        (any::<u64>(), any_bytes()).prop_map(|(commit, context)| Body::Heartbeat {
+            commit: LogIndex(commit),
+            context,
+            fences: commit % 2 == 0
+        }),
         any_bytes().prop_map(|context| Body::HeartbeatResponse { context }),
         Just(Body::TransferLeader),
         Just(Body::TimeoutNow),

@@ -93,7 +93,8 @@ impl<S: Storage> Core<S> {
         // Never beyond the last match: the follower's log may lack committed entries, or hold conflicting ones.
         let commit = progress.match_index.min(self.log.committed);
         progress.sent_commit(commit);
-        self.send(to, Body::Heartbeat { commit, context });
+        let fences = self.config.compat == CompatMode::Hardened;
+        self.send(to, Body::Heartbeat { commit, context, fences });
     }
 
     /// Sends one append, or a snapshot in its place, unless the follower is paused. Returns whether anything was sent.

@@ -35,7 +35,7 @@ impl<S: Storage> Core<S> {
             return Err(StepError::PeerNotFound);
         }
         let is_without_term = matches!(body, Body::Propose { .. } | Body::ReadIndex { .. });
-        if is_without_term != (term == Term::ZERO) {
+        if is_without_term != (term == Term::ZERO) && !message.is_fenced() {
             return malformed("term does not go with the kind of message");
         }
         if term.0 > TERM_AND_INDEX_MAX {

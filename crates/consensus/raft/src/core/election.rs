@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Core, outbox::Unsent};
+use super::{Core, fence::Sequences, outbox::Unsent};
 use crate::{
     config::CompatMode,
     error::StepError,
@@ -26,7 +26,7 @@ use crate::{
 /// Ticks that a member which has just started leaves a leader to show itself: a heartbeat comes every tick.
 pub const LISTEN_TICKS: u32 = 2;
 /// Ticks between the first campaigns of members that start together. Enough for an election.
-const TURN_TICKS: u32 = 2;
+pub(super) const TURN_TICKS: u32 = 2;
 
 /// The kind of campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +126,7 @@ impl<S: Storage> Core<S> {
         self.election_elapsed = self.election_elapsed.saturating_add(1);
         let timeout = self.election_timeout.saturating_add(self.campaign_delay());
         if self.election_elapsed < timeout {
+            self.tick_failover();
             return;
         }
         if self.is_promotable() {
@@ -293,6 +294,9 @@ impl<S: Storage> Core<S> {
             self.vote = from;
             self.has_taken_part = true;
         }
+        if grant && is_pre_vote {
+            self.defer_failover_to(from);
+        }
         // If two members both win the pre-vote and campaign, they may split the votes, and the group has no leader
         // for another election timeout. So the one with the lower id steps back.
         let would_split = grant && is_pre_vote && self.role == Role::PreCandidate;
@@ -408,6 +412,7 @@ impl<S: Storage> Core<S> {
         assert!(self.role != Role::Leader, "invalid transition [leader -> pre-candidate]");
         self.tracker.reset_votes();
         self.leader = NodeId::NONE;
+        self.failover = None;
         self.role = Role::PreCandidate;
         trace!(
             self.config.trace,
@@ -456,6 +461,8 @@ impl<S: Storage> Core<S> {
         }
         self.pending_conf_index = LogIndex::ZERO;
         self.held_conf_change = None;
+        self.failover = None;
+        self.sequences = Sequences::default();
         self.uncommitted_bytes = 0;
         self.unsent = Unsent::default();
         self.thrifty.reset();

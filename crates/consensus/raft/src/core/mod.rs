@@ -7,9 +7,11 @@
 //! | `terms` | comparing a message's term with this member's |
 //! | `check` | refusing messages that no correct peer sends |
 //! | `election` | timeouts, campaigns, votes, changes of role |
+//! | `failover` | an early election when the leader's process is gone |
 //! | `slow_disk` | election timeouts that allow for slow and stalled disks |
 //! | `quarantine` | keeping a member with a damaged state machine from leading |
 //! | `propose` | appending or forwarding proposals |
+//! | `fence` | forwarded proposals that are valid in one term only |
 //! | `append` | replicating the log, heartbeats, committing |
 //! | `thrifty` | deferring appends to followers outside the quorum |
 //! | `fetch` | replicating entries that are only on the disk |
@@ -39,6 +41,8 @@ use crate::{
 mod append;
 mod check;
 mod election;
+mod failover;
+mod fence;
 mod fetch;
 mod inspect;
 mod membership;
@@ -94,6 +98,11 @@ pub struct Core<S> {
     has_taken_part: bool,
     slow_disk: slow_disk::SlowDisk,
     quarantine: Option<quarantine::Quarantine>,
+    failover: Option<failover::Failover>,
+
+    /// The last term whose leader has announced that it takes fenced proposals.
+    fenced_term: Term,
+    sequences: fence::Sequences,
 
     /// The member that leadership is being transferred to, or [`NodeId::NONE`].
     transferee: NodeId,
@@ -149,6 +158,9 @@ impl<S: Storage> Core<S> {
             has_taken_part: false,
             slow_disk: slow_disk::SlowDisk::default(),
             quarantine: None,
+            failover: None,
+            fenced_term: Term::ZERO,
+            sequences: fence::Sequences::default(),
             transferee: NodeId::NONE,
             pending_conf_index: LogIndex::ZERO,
             held_conf_change: None,
@@ -265,6 +277,7 @@ impl<S: Storage> Core<S> {
         }
         let Message { from, term, body, .. } = message;
         match body {
+            Body::Propose { entries } if term != Term::ZERO => self.handle_fenced(from, entries),
             Body::Propose { entries } => self.handle_propose(from, entries),
             Body::Append { prev, entries, commit } => {
                 if self.follow(term, from) {
@@ -283,8 +296,11 @@ impl<S: Storage> Core<S> {
                 }
                 Ok(())
             }
-            Body::Heartbeat { commit, context } => {
+            Body::Heartbeat { commit, context, fences } => {
                 if self.follow(term, from) {
+                    if fences {
+                        self.fenced_term = term;
+                    }
                     self.handle_heartbeat(from, commit, context)?;
                 }
                 Ok(())
@@ -303,6 +319,9 @@ impl<S: Storage> Core<S> {
                 Ok(())
             }
             Body::PreVoteResponse { reject } => {
+                if !reject {
+                    self.count_failover_vote(from, term);
+                }
                 self.handle_vote_response(MessageKind::PreVoteResponse, from, reject);
                 Ok(())
             }

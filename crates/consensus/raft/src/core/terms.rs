@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use super::Core;
+use super::{Core, failover::Failover};
 use crate::{
     message::{Body, Message, MessageKind, VoteRequest},
     storage::Storage,
@@ -87,8 +87,9 @@ impl<S: Storage> Core<S> {
                 self.trace_vote("rejected", MessageKind::PreVote, from, request, format_args!(""));
                 self.send(from, Body::PreVoteResponse { reject: true });
             }
-            Body::Propose { .. }
-            | Body::Append { .. }
+            // Fenced: its sender proposes it again. Every leadership transfer has many of these.
+            Body::Propose { .. } => {}
+            Body::Append { .. }
             | Body::AppendResponse { .. }
             | Body::Vote(_)
             | Body::VoteResponse { .. }
@@ -117,6 +118,7 @@ impl<S: Storage> Core<S> {
         self.config.check_quorum
             && self.leader != NodeId::NONE
             && self.election_elapsed < self.config.election_ticks
+            && !self.failover.as_ref().is_some_and(Failover::has_ended_lease)
     }
 
     /// Follows the sender of a message that only the leader of this term sends. Returns false if this member itself
@@ -128,6 +130,7 @@ impl<S: Storage> Core<S> {
             Role::Follower => {
                 self.election_elapsed = 0;
                 self.leader = leader;
+                self.failover = None;
             }
         }
         self.slow_disk.leader_known();

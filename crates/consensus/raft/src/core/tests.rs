@@ -308,7 +308,7 @@ fn follower_responds_to_an_empty_append_unless_it_raises_the_commit_index() {
 }
 
 fn heartbeat() -> Body {
-    Body::Heartbeat { commit: LogIndex(6), context: Bytes::new() }
+    Body::Heartbeat { commit: LogIndex(6), context: Bytes::new(), fences: false }
 }
 
 fn change(core: &mut Core<MemoryStorage>, kind: ConfChangeKind, id: u64) {

@@ -104,8 +104,11 @@ fn any_body() -> impl Strategy<Value = Body> {
         any::<bool>().prop_map(|reject| Body::VoteResponse { reject }),
         any::<bool>().prop_map(|reject| Body::PreVoteResponse { reject }),
         any_snapshot().prop_map(|snapshot| Body::Snapshot(Box::new(snapshot))),
-        (any_index(), any_bytes())
-            .prop_map(|(commit, context)| Body::Heartbeat { commit, context }),
+        (any_index(), any_bytes()).prop_map(|(commit, context)| Body::Heartbeat {
+            commit,
+            context,
+            fences: true
+        }),
         any_bytes().prop_map(|context| Body::HeartbeatResponse { context }),
         Just(Body::TransferLeader),
         Just(Body::TimeoutNow),

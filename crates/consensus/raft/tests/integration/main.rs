@@ -4,6 +4,7 @@
 
 mod candidate;
 mod exploration;
+mod failover;
 mod hostile;
 mod learner;
 mod properties;

@@ -23,7 +23,7 @@ fn every_kind(from: u64, to: u64) -> Vec<Message> {
         ),
         (3, Body::Vote(vote)),
         (3, Body::VoteResponse { reject: true }),
-        (3, Body::Heartbeat { commit: LogIndex(5), context: context.clone() }),
+        (3, Body::Heartbeat { commit: LogIndex(5), context: context.clone(), fences: false }),
         (3, Body::HeartbeatResponse { context: context.clone() }),
         (3, Body::TransferLeader),
         (3, Body::TimeoutNow),
@@ -467,4 +467,35 @@ async fn peer_with_an_old_address_of_this_member_is_one_way_until_it_dials() {
     assert!(moved.transport.one_way_peers().is_empty());
     moved.stop().await;
     other.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopped_peer_is_reported_as_gone() {
+    let mut members = connected([1, 2]).await;
+    until("a stream", || members[0].transport.peer(2).unwrap().status.has_stream()).await;
+    members.remove(1).stop().await;
+    members[0].expect_call(HostCall::Gone(2)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proposal_comes_back_only_if_no_connection_was_opened() {
+    let mut member = Member::start(1).await;
+    // Member 2 closes each connection after a request has arrived. Nothing listens for member 3.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    member.transport.add_peer(2, &[format!("http://{}", listener.local_addr().unwrap())]);
+    member.transport.add_peer(3, &[format!("http://{}", testenv::reserve_address().unwrap())]);
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            socket.readable().await.unwrap();
+        }
+    });
+    let mut calls = Vec::new();
+    for (to, last) in [(2, HostCall::Unreachable(2)), (3, HostCall::NotSent(3))] {
+        let entries = vec![raft::Entry::normal("write".into())];
+        member.transport.send(vec![message(1, to, 0, Body::Propose { entries })]);
+        while calls.last() != Some(&last) {
+            calls.push(timeout(PATIENCE, member.host_calls.recv()).await.unwrap().unwrap());
+        }
+    }
+    assert_eq!(calls, [HostCall::Unreachable(2), HostCall::Unreachable(3), HostCall::NotSent(3)]);
 }

@@ -29,6 +29,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HostCall {
     Unreachable(u64),
+    NotSent(u64),
+    Gone(u64),
     SnapshotSent(u64, bool),
     NoSpaceForSnapshot(u64),
     RemovedBy(u64),
@@ -56,6 +58,14 @@ impl Host for RecordingHost {
 
     fn unreachable(&self, to: NodeId) {
         let _ = self.host_calls.send(HostCall::Unreachable(to.0));
+    }
+
+    fn not_sent(&self, proposal: Message) {
+        let _ = self.host_calls.send(HostCall::NotSent(proposal.to.0));
+    }
+
+    fn gone(&self, member: NodeId) {
+        let _ = self.host_calls.send(HostCall::Gone(member.0));
     }
 
     fn snapshot_sent(&self, to: NodeId, ok: bool) {
@@ -253,7 +263,8 @@ fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
 }
 
 fn heartbeat(from: u64, to: u64, commit: u64) -> Message {
-    let body = Body::Heartbeat { commit: LogIndex(commit), context: bytes::Bytes::new() };
+    let body =
+        Body::Heartbeat { commit: LogIndex(commit), context: bytes::Bytes::new(), fences: false };
     message(from, to, 2, body)
 }
 

@@ -168,6 +168,14 @@ impl Host for TransportHost {
         self.node.send_all([Input::Unreachable(to).into()]);
     }
 
+    fn not_sent(&self, proposal: Message) {
+        self.node.send_all([Input::NotSent(proposal).into()]);
+    }
+
+    fn gone(&self, member: NodeId) {
+        self.node.send_all([Input::Gone(member).into()]);
+    }
+
     fn snapshot_sent(&self, to: NodeId, ok: bool) {
         self.node.send_all([Input::SnapshotSent { to, is_taken: ok }.into()]);
     }

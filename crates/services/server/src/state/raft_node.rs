@@ -125,8 +125,8 @@ impl RaftNode {
 
     /// Brings a request through the log and returns the state machine's answer.
     ///
-    /// A request that the log did not take, or whose entry was replaced by that of a new leader, is proposed again until its time is up:
-    /// it cannot take effect twice. A request that was sent to a leader and got lost with it is not repeated, since it may still take effect.
+    /// A request that can provably never be committed is proposed again until its time is up, so it cannot take effect twice. Without
+    /// proof it is not repeated. `docs/dev/replication.md` lists the proofs.
     pub(crate) async fn propose(&self, mut proposal: Proposal<'_>) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let answer = async {
@@ -264,10 +264,14 @@ impl RaftNode {
                 }
                 Err(_) => break self.leader_view().explain_timeout(begun.into_std()).into(),
             }
-            // Raft dropped the proposal: leadership is being transferred, or the log is full for the moment.
+            // Raft dropped the proposal: the leader is changing or cannot be reached, or the log is full for the moment.
             let again = tokio::time::Instant::now() + self.config.heartbeat;
-            if again >= deadline {
+            if again >= deadline && self.status.is_leader() {
                 break Refusal::Dropped;
+            }
+            if again >= deadline {
+                // etcd's error for a follower that cannot reach its leader.
+                break self.leader_view().explain_timeout(begun.into_std()).into();
             }
             let mut leadership = self.status.leadership();
             if self.status.leader() == leader {
@@ -518,8 +522,11 @@ mod tests {
             let message = raft::Message { to, from, term: raft::Term(term), body };
             server.pipeline.node.send_all([Input::Received(message).into()]);
         };
-        let heartbeat =
-            raft::Body::Heartbeat { commit: raft::LogIndex::ZERO, context: Bytes::new() };
+        let heartbeat = raft::Body::Heartbeat {
+            commit: raft::LogIndex::ZERO,
+            context: Bytes::new(),
+            fences: false,
+        };
         receive(9, heartbeat);
         server.raft.leader_known().await.unwrap();
         let proposed = Instant::now();
@@ -567,8 +574,11 @@ mod tests {
             // The node loop has finished that turn when it responds to this.
             server.raft.followers().await.unwrap();
         };
-        let heartbeat =
-            || raft::Body::Heartbeat { commit: raft::LogIndex::ZERO, context: Bytes::new() };
+        let heartbeat = || raft::Body::Heartbeat {
+            commit: raft::LogIndex::ZERO,
+            context: Bytes::new(),
+            fences: false,
+        };
         receive(9, heartbeat()).await;
         let mut read = std::pin::pin!(server.raft.linearizable());
         let wait = Duration::from_millis(20);

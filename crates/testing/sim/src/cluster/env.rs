@@ -3,7 +3,9 @@
 use raft::{ConfState, Message};
 
 use super::check::Checker;
+use super::forwarding::Forwarding;
 use super::marks::{Mark, Marks};
+use super::member::NodeInput;
 use super::plant::PlantedBug;
 use super::swarm::Swarm;
 use crate::net::Net;
@@ -29,7 +31,7 @@ pub(super) enum Event {
     Resume(Life),
     Retire(Life),
     Start(u64),
-    Unreachable(Life, u64),
+    Input(Life, Box<NodeInput>),
     SnapshotSent { sent_by: Life, to: u64, is_taken: bool },
     Fault,
     Propose,
@@ -45,6 +47,7 @@ pub(super) struct Env {
     pub(super) swarm: Swarm,
     pub(super) plant: PlantedBug,
     pub(super) net: Net,
+    pub(super) forwarding: Forwarding,
     pub(super) check: Checker,
     pub(super) marks: Marks,
     pub(super) trace: Trace,
@@ -81,6 +84,7 @@ impl Env {
             now_us: 0,
             queue: Queue::default(),
             net: Net::new(seed, swarm.quality()),
+            forwarding: Forwarding::new(seed),
             check: Checker::new(swarm.founders, inspects),
             swarm,
             plant,
@@ -102,6 +106,10 @@ impl Env {
 
     pub(super) fn after(&mut self, span_us: u64, event: Event) {
         self.queue.after(span_us, event);
+    }
+
+    pub(super) fn input_after(&mut self, span_us: u64, life: Life, input: NodeInput) {
+        self.after(span_us, Event::Input(life, Box::new(input)));
     }
 
     pub(super) fn at(&mut self, at_us: u64, event: Event) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message as _;
 use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use raft::{
     Append, Applied, Body, ConfChange, ConfChangeV2, ConfState, Entry, EntryKind, HardState,
@@ -41,6 +42,8 @@ pub(super) enum NodeInput {
     Campaign,
     Transfer(u64),
     Unreachable(u64),
+    NotSent(Message),
+    Gone(u64),
     SnapshotSent { to: u64, is_taken: bool },
 }
 
@@ -99,14 +102,14 @@ impl Member {
     pub(super) fn take_input(&mut self, input: NodeInput) {
         let input = match input {
             NodeInput::Tick => Input::Tick,
-            NodeInput::Propose(value) => Input::Propose(Proposal {
-                request_id: value,
-                data: encode(value),
-                request: Arc::new(InternalRaftRequest {
+            NodeInput::Propose(value) => {
+                let request = Arc::new(InternalRaftRequest {
                     header: Some(RequestHeader { id: value, ..RequestHeader::default() }),
                     ..InternalRaftRequest::default()
-                }),
-            }),
+                });
+                let data = request.encode_to_vec().into();
+                Input::Propose(Proposal { request_id: value, data, request })
+            }
             NodeInput::Change(change) => Input::ProposeConfChange { request_id: NOBODY, change },
             NodeInput::ChangeV2(change) => {
                 // Like etcd, a replica only proposes changes of a single member. So send this one as if a peer had forwarded it.
@@ -131,6 +134,8 @@ impl Member {
             NodeInput::Campaign => Input::Campaign,
             NodeInput::Transfer(to) => Input::TransferLeader(NodeId(to)),
             NodeInput::Unreachable(to) => Input::Unreachable(NodeId(to)),
+            NodeInput::NotSent(message) => Input::NotSent(message),
+            NodeInput::Gone(id) => Input::Gone(NodeId(id)),
             NodeInput::SnapshotSent { to, is_taken } => {
                 Input::SnapshotSent { to: NodeId(to), is_taken }
             }
@@ -198,7 +203,13 @@ fn encode(value: u64) -> Bytes {
     Bytes::copy_from_slice(&value.to_le_bytes())
 }
 
-/// Decodes the value in an entry or the id of a read. Returns `None` for data that does not come from the simulated clients.
+/// Returns the value that a client has proposed in this entry.
+pub(super) fn value_of(entry: &Entry) -> Option<u64> {
+    let request = InternalRaftRequest::decode(entry.data.clone()).ok()?;
+    request.header.map(|header| header.id)
+}
+
+/// Decodes a number in a snapshot or the id of a read. Returns `None` for data that does not come from the simulated clients.
 pub(super) fn decode(data: &[u8]) -> Option<u64> {
     data.try_into().ok().map(u64::from_le_bytes)
 }

@@ -36,6 +36,7 @@
 mod check;
 mod disk;
 mod env;
+mod forwarding;
 mod marks;
 mod member;
 mod node;

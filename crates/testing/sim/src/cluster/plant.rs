@@ -44,6 +44,8 @@ pub enum PlantedBug {
     ReadContextReused,
     /// A read does not wait until its index is applied.
     ReadBeforeApply,
+    /// A fenced proposal of an earlier term is appended or passed on.
+    FenceIgnored,
 }
 
 impl PlantedBug {
@@ -68,5 +70,6 @@ impl PlantedBug {
         Self::ReadWithoutRound,
         Self::ReadContextReused,
         Self::ReadBeforeApply,
+        Self::FenceIgnored,
     ];
 }

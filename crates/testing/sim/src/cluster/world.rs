@@ -129,15 +129,13 @@ impl World {
                 Ok(())
             }
             Event::Start(id) => self.start(id),
-            Event::Unreachable(life, _) | Event::SnapshotSent { sent_by: life, .. } => {
+            Event::Input(life, _) | Event::SnapshotSent { sent_by: life, .. } => {
                 let Some(node) = self.nodes.get_mut(&life.node).filter(|node| node.life() == life)
                 else {
                     return Ok(());
                 };
                 match node.defer_if_paused(event) {
-                    Some(Event::Unreachable(_, to)) => {
-                        node.take_input(NodeInput::Unreachable(to), &mut self.env)
-                    }
+                    Some(Event::Input(_, input)) => node.take_input(*input, &mut self.env),
                     Some(Event::SnapshotSent { to, is_taken, .. }) => {
                         node.take_input(NodeInput::SnapshotSent { to, is_taken }, &mut self.env)
                     }
@@ -359,7 +357,11 @@ impl World {
         }
         node.crash(&mut self.env);
         let span = self.env.schedule.around(self.env.swarm.downtime_us * times_longer);
-        self.env.after(span, Event::Start(node.id));
+        let id = node.id;
+        self.env.after(span, Event::Start(id));
+        for other in self.nodes.values() {
+            other.notice_loss(id, &mut self.env);
+        }
     }
 
     fn partition(&mut self, fault: Fault) {
@@ -389,6 +391,7 @@ impl World {
                 };
                 if is_cut && from != to {
                     env.net.block(from, to);
+                    self.nodes[&to].notice_loss(from, env);
                 }
             }
         }

@@ -287,7 +287,7 @@ impl Env {
 
     /// Sends a message through the network. Returns whether it will arrive.
     ///
-    /// Proposals are never duplicated, because a real transport does not duplicate messages either. For all other messages
+    /// Plain proposals are never duplicated, because a real transport does not duplicate messages either. For all other messages
     /// it makes no difference, so the network may duplicate them.
     pub(super) fn send(&mut self, from: u64, message: Message) -> bool {
         let Some(&to) = self.routes.get(&message.to.0) else { return false };
@@ -296,7 +296,7 @@ impl Env {
         }
         let fate = self.net.fate(self.now_us(), from, to);
         if let Some(again_us) = fate.again_us
-            && !matches!(message.body, Body::Propose { .. })
+            && (message.is_fenced() || !matches!(message.body, Body::Propose { .. }))
         {
             let message = Box::new(message.clone());
             self.queue.at(again_us, Event::Deliver { from, message });

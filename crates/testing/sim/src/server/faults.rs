@@ -85,8 +85,14 @@ impl World {
             Stopping::Kill => Mark::Killed,
         });
         node.stop(how, &mut self.env);
-        let id = node.id;
+        let (id, raft_id) = (node.id, NodeId(node.raft_id));
         self.restart_later(id, 1);
+        if matches!(how, Stopping::Kill) {
+            // Its machine refuses connections now.
+            for live in self.nodes.values_mut().filter_map(|node| node.live.as_mut()) {
+                live.push_input(Input::Replica(raft_driver::Input::Gone(raft_id)), &mut self.env);
+            }
+        }
     }
 
     pub(super) fn defragment(&mut self, id: Option<u64>) {

@@ -149,6 +149,7 @@ fn raft_simulation_finds_planted_bugs() {
             PlantedBug::ConfChangeNotReplayed
             | PlantedBug::ConfChangeTwice
             | PlantedBug::LearnerCounted => (conf, 50),
+            PlantedBug::FenceIgnored => (&["applied at most once"][..], 50),
             PlantedBug::AckOnAppend => (&["acknowledged is committed"][..], 5),
             PlantedBug::ReadWithoutRound
             | PlantedBug::ReadContextReused

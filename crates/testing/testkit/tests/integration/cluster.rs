@@ -119,14 +119,16 @@ fn auth_tokens_and_permissions_hold_at_all_members() {
 
 /// The durations depend on the machine's load, so they are only printed. `testkit cluster failover` measures them.
 #[test]
-fn cluster_accepts_writes_again_after_each_death_of_its_leader() {
-    with_setup(&[], |setup| async move {
-        let kinds = vec![Kind::parse("ours")?; 3];
-        let report = failover::run(&setup, &kinds, 3).await?;
-        eprintln!("{report:?}");
-        assert_eq!(report.deaths.len(), 3);
-        Ok(())
-    });
+fn killed_or_frozen_leader_fails_no_write() {
+    for fault in [failover::Fault::Kill, failover::Fault::Freeze] {
+        with_setup(&[], |setup| async move {
+            let kinds = vec![Kind::parse("ours")?; 3];
+            let report = failover::run(&setup, &kinds, fault, 1).await?;
+            eprintln!("{report:?}");
+            assert_eq!((report.deaths.len(), report.failed()), (1, 0));
+            Ok(())
+        });
+    }
 }
 
 #[test]

@@ -354,7 +354,7 @@ impl Env {
                 });
                 Body::AppendResponse { index, rejection }
             }
-            "MsgHeartbeat" => Body::Heartbeat { commit, context },
+            "MsgHeartbeat" => Body::Heartbeat { commit, context, fences: false },
             "MsgHeartbeatResp" => Body::HeartbeatResponse { context },
             "MsgVote" => Body::Vote(VoteRequest { last: id, transfer: false }),
             "MsgVoteResp" => Body::VoteResponse { reject: false },

@@ -168,7 +168,11 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
     let ids: Vec<u64> = server.cluster.get().membership.members().map(|m| m.id).collect();
     let to = server.local.member_id;
     let from = NodeId(ids.into_iter().find(|id| *id != to.0).unwrap());
-    let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
+    let body = raft::Body::Heartbeat {
+        commit: LogIndex::ZERO,
+        context: bytes::Bytes::new(),
+        fences: false,
+    };
     let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
     server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);
 
@@ -252,7 +256,11 @@ fn other_member(server: &Server) -> NodeId {
 /// Makes the member a follower of `leader`, which never responds.
 async fn follow(server: &Server, leader: NodeId) {
     let to = server.local.member_id;
-    let body = raft::Body::Heartbeat { commit: LogIndex::ZERO, context: bytes::Bytes::new() };
+    let body = raft::Body::Heartbeat {
+        commit: LogIndex::ZERO,
+        context: bytes::Bytes::new(),
+        fences: false,
+    };
     let heartbeat = raft::Message { to, from: leader, term: raft::Term(9), body };
     server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);
     let status = &server.raft.status;

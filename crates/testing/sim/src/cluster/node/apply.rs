@@ -7,7 +7,7 @@ use crate::cluster::check::{Digest, Violation, broken, conf_contains, index_of, 
 use crate::cluster::disk::{Kind, Write};
 use crate::cluster::env::{Env, Event};
 use crate::cluster::marks::Mark;
-use crate::cluster::member::{NodeInput, decode};
+use crate::cluster::member::{NodeInput, value_of};
 use crate::cluster::plant::PlantedBug;
 
 impl Node {
@@ -30,7 +30,7 @@ impl Node {
         let mut last = 0;
         while let Some((entry, value)) = batch.entries.pop_front() {
             last = entry.index.0;
-            if value.is_some() && value != decode(&entry.data) {
+            if value.is_some() && value != value_of(&entry) {
                 return broken(
                     "the entry is the one proposed",
                     format!("n{} gets its proposal {value:?} back with entry {last}", self.id),
@@ -85,10 +85,9 @@ impl Node {
         let machine = &mut live.machine;
         machine.applied = machine.applied.max(index);
         machine.hash = state_hash(machine.hash, index, &Digest::of(entry));
-        if is_new
-            && let Some(value) = decode(&entry.data)
-            && let Some(was_leader) = live.proposals.remove(&value)
-        {
+        let Some(value) = value_of(entry) else { return Ok(is_new) };
+        env.forwarding.applied(value, index)?;
+        if is_new && let Some(was_leader) = live.proposals.remove(&value) {
             env.trace(id, "ack", [value, index, 0]);
             env.check.acknowledged(id, index)?;
             env.mark(Mark::Acknowledged);

@@ -169,6 +169,7 @@ impl Node {
         }
         self.number += 1;
         self.state = State::Up;
+        env.forwarding.started(self.id);
         self.plant_disk_damage(env);
         let disk = &mut self.disk;
         let is_new = disk.hard_state.is_empty() && disk.snapshot.is_empty();
@@ -329,7 +330,23 @@ impl Node {
         }
     }
 
-    pub(super) fn receive(&mut self, message: Message, env: &mut Env) -> Result<(), Violation> {
+    /// May report a peer as gone, after its last messages have arrived. A partition gives the same evidence as a crash.
+    pub(super) fn notice_loss(&self, peer: u64, env: &mut Env) {
+        if env.forwarding.notices_loss() {
+            env.input_after(env.swarm.delay_us.1, self.life(), NodeInput::Gone(peer));
+        }
+    }
+
+    pub(super) fn receive(&mut self, mut message: Message, env: &mut Env) -> Result<(), Violation> {
+        env.forwarding.downgrade(self.id, &mut message);
+        if message.is_fenced()
+            && self.live.as_ref().is_some_and(|live| message.term < live.status.term)
+        {
+            env.mark(Mark::FencedTooLate);
+            if env.plant == PlantedBug::FenceIgnored {
+                message.term = raft::Term::ZERO;
+            }
+        }
         let numbers = [message.from.0, message.term.0, send::detail(&message.body)];
         env.trace(self.id, send::kind_name(&message.body), numbers);
         self.take_input(NodeInput::Message(message), env)
@@ -452,13 +469,7 @@ impl Node {
                         };
                         self.read_ready(index, read, env)?;
                     }
-                    NodeEffect::Dropped(value) => {
-                        if let Some(live) = &mut self.live {
-                            live.proposals.remove(&value);
-                        }
-                        env.trace(self.id, "dropped", [value, 0, 0]);
-                        env.mark(Mark::ProposalDropped);
-                    }
+                    NodeEffect::Dropped(value) => self.dropped(value, env),
                     NodeEffect::Refused(why) => self.refused(&why, env)?,
                     NodeEffect::Status(status) => self.status_changed(status, env)?,
                 }
@@ -466,6 +477,20 @@ impl Node {
             if let Some(live) = &mut self.live {
                 live.effects = effects;
             }
+        }
+    }
+
+    fn dropped(&mut self, value: u64, env: &mut Env) {
+        env.trace(self.id, "dropped", [value, 0, 0]);
+        env.mark(Mark::ProposalDropped);
+        let Some(live) = &mut self.live else { return };
+        if live.proposals.contains_key(&value)
+            && let Some(span) = env.forwarding.repeats_after_us()
+        {
+            env.mark(Mark::ProposalRepeated);
+            env.input_after(span, self.life(), NodeInput::Propose(value));
+        } else {
+            live.proposals.remove(&value);
         }
     }
 

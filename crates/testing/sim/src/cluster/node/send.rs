@@ -7,9 +7,12 @@ use super::Node;
 use crate::cluster::check::{Violation, broken};
 use crate::cluster::env::{Env, Event};
 use crate::cluster::marks::Mark;
+use crate::cluster::member::NodeInput;
 
 impl Node {
-    pub(super) fn send(&mut self, message: Message, env: &mut Env) -> Result<(), Violation> {
+    pub(super) fn send(&mut self, mut message: Message, env: &mut Env) -> Result<(), Violation> {
+        env.forwarding.downgrade(self.id, &mut message);
+        env.forwarding.sent(&message)?;
         self.inspect(&message, env)?;
         let (from, to) = (self.id, message.to.0);
         if message.from.0 != self.id
@@ -20,7 +23,8 @@ impl Node {
         {
             return broken("messages", format!("n{from} speaks as n{}", message.from));
         }
-        let fate = env.net.fate(env.now_us, from, to);
+        let mut fate = env.net.fate(env.now_us, from, to);
+        env.forwarding.disturb(&message, &mut fate);
         let message = if env.swarm.is_encoded { recode(message)? } else { message };
         let sent_by = self.life();
         if let Some(again_us) = fate.again_us {
@@ -34,7 +38,11 @@ impl Node {
         env.mark(Mark::MessageLost);
         // A transport notices some losses, sooner or later.
         if env.workload.percent(20) {
-            env.after(1_000, Event::Unreachable(sent_by, to));
+            env.input_after(1_000, sent_by, NodeInput::Unreachable(to));
+        }
+        if let Some(span) = env.forwarding.returns_after_us(&message) {
+            env.mark(Mark::ProposalNotSent);
+            env.input_after(span, sent_by, NodeInput::NotSent(message));
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use crate::cluster::check::{Checker, Digest, Violation, state_hash};
 use crate::cluster::disk::{Kind, Write};
 use crate::cluster::env::{Env, Event};
 use crate::cluster::marks::Mark;
-use crate::cluster::member::{NodeInput, Status, decode};
+use crate::cluster::member::{NodeInput, Status, value_of};
 use crate::cluster::plant::PlantedBug;
 
 impl Node {
@@ -67,7 +67,7 @@ impl Node {
             }
             PlantedBug::AckOnAppend if status.role == Role::Leader => {
                 for entry in &append.entries {
-                    if let Some(value) = decode(&entry.data)
+                    if let Some(value) = value_of(entry)
                         && live.proposals.remove(&value).is_some()
                     {
                         env.check.acknowledged(id, entry.index.0)?;

@@ -1,0 +1,97 @@
+//! An early election, after evidence that the leader's process is gone.
+//!
+//! ```text
+//!  report_gone ── LISTEN_TICKS ──► grants pre-votes, and asks for them on each tick ── quorum ──► Candidate
+//!       └──────── cancelled by the leader's next append or heartbeat, and by any change of role or term
+//! ```
+//!
+//! The evidence may be wrong, so the member remains a follower of its leader until a quorum agrees, and its election timer runs as usual.
+//! Only the time of an election changes, so none of this affects safety.
+
+use std::collections::BTreeSet;
+
+use super::Core;
+use super::election::{Campaign, LISTEN_TICKS, TURN_TICKS};
+use crate::{
+    config::ReadMode,
+    message::{Body, Message, VoteRequest},
+    quorum::VoteResult,
+    storage::Storage,
+    trace::trace,
+    types::{NodeId, Role, Term},
+};
+
+/// The state of a follower whose leader seems to be gone.
+#[derive(Debug)]
+pub(super) struct Failover {
+    /// Ticks until this member grants pre-votes.
+    grants_in: u32,
+    /// Ticks until it asks for them.
+    asks_in: u32,
+    /// The members that have granted its last request, including itself. Empty while it does not ask.
+    granted: BTreeSet<NodeId>,
+}
+
+impl Failover {
+    pub(super) fn has_ended_lease(&self) -> bool {
+        self.grants_in == 0
+    }
+}
+
+impl<S: Storage> Core<S> {
+    /// Reports evidence that a member's process is gone, such as a refused connection. If that is the leader, an election may begin
+    /// before the election timeout. Without PreVote, or with lease-based reads, this does nothing.
+    pub fn report_gone(&mut self, member: NodeId) {
+        let is_allowed = self.config.pre_vote && self.config.read_mode == ReadMode::Safe;
+        let is_leader = self.role == Role::Follower && self.leader == member;
+        if !is_allowed || !is_leader || self.failover.is_some() {
+            return;
+        }
+        trace!(
+            self.config.trace,
+            Info, "{} suspects that leader {member} is gone at term {}", self.config.id, self.term
+        );
+        let granted = BTreeSet::new();
+        self.failover = Some(Failover { grants_in: LISTEN_TICKS, asks_in: LISTEN_TICKS, granted });
+    }
+
+    pub(super) fn tick_failover(&mut self) {
+        let may_campaign = self.is_promotable() && self.campaign_delay() == 0;
+        let Some(failover) = &mut self.failover else { return };
+        failover.grants_in = failover.grants_in.saturating_sub(1);
+        failover.asks_in = failover.asks_in.saturating_sub(1);
+        if failover.asks_in > 0 || !may_campaign {
+            return;
+        }
+        let (from, term) = (self.config.id, self.term.next());
+        failover.granted = BTreeSet::from([from]);
+        let request = VoteRequest { last: self.log.last_id(), transfer: false };
+        for to in self.tracker.config.voters.ids() {
+            if to != from && to != self.leader {
+                self.queue(Message { to, from, term, body: Body::PreVote(request) });
+            }
+        }
+    }
+
+    /// Leaves the election to a member that got this one's pre-vote. Of two that ask at once, the higher id goes on.
+    pub(super) fn defer_failover_to(&mut self, candidate: NodeId) {
+        let Some(failover) = &mut self.failover else { return };
+        failover.asks_in = TURN_TICKS;
+        if candidate > self.config.id {
+            failover.granted.clear();
+        }
+    }
+
+    /// Counts a pre-vote that was granted for `term`, and campaigns if it completes a quorum.
+    pub(super) fn count_failover_vote(&mut self, from: NodeId, term: Term) {
+        let Some(Failover { granted, .. }) = &mut self.failover else { return };
+        if granted.is_empty() || term != self.term.next() {
+            return;
+        }
+        granted.insert(from);
+        let voters = &self.tracker.config.voters;
+        if voters.vote_result(|id| granted.contains(&id).then_some(true)) == VoteResult::Won {
+            self.start_campaign(Campaign::Election);
+        }
+    }
+}
