@@ -17,13 +17,13 @@ step_scripts() {
     conda_install ruff ruff
     local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page,book,arm64,mutants}/run) path
     typed+=(tests/manual tests/{manual,ansible}/run tests/kubernetes/image.py packaging/book/preprocess.py tests/benchmarks/occupancy)
-    typed+=(tests/alerts/dashboard tests/{applications,tools}/run)
-    "${ruff[@]}" tests/kubernetes/{run,*.py} tests/{ansible,applications} "${typed[@]}"
+    typed+=(tests/alerts/dashboard tests/{applications,tools,benchmarks/control-plane}/run)
+    "${ruff[@]}" tests/kubernetes/{run,*.py} tests/{ansible,applications,benchmarks/control-plane} "${typed[@]}"
     "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py
     conda_install mypy mypy
     # One at a time, because the scripts have the same name.
     for path in "${typed[@]}"; do
-        MYPYPATH=tests:tests/ansible mypy --strict --cache-dir "$scratch/mypy" "$path"
+        MYPYPATH=tests:tests/ansible:tests/benchmarks/control-plane mypy --strict --cache-dir "$scratch/mypy" "$path"
     done
     python3 -B -m unittest discover -s tests/launcher -t tests
     python3 -B tests/kubernetes/test_history.py
@@ -54,6 +54,8 @@ step_lint() {
     lower_priority
     cargo clippy --locked --workspace --all-targets -- -D warnings -D clippy::too_many_lines
     PATH="$PATH:/usr/local/go/bin" go vet -C tests/embed -modfile v3.7.mod ./chains ./writer
+    PATH="$PATH:/usr/local/go/bin" go vet -C tests/benchmarks ./control-plane/load
+    PATH="$PATH:/usr/local/go/bin" gofmt -d tests/benchmarks | diff /dev/null -
 }
 
 # The API of the crate retcd has only additions. After `lint`, which has checked the same crates.

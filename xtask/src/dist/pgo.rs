@@ -31,7 +31,7 @@ const FEATURE_FLAGS: [&str; 3] = [
 ];
 
 /// The rows at a fixed rate, which run a second time with [`LOW_RATE_WEIGHT`].
-const LOW_RATE_ROWS: &str = "--rows=put-rate-1000,put-rate-500-2048B,watch-many-10000-rate-500,lease-keepalive-rate-300,kubernetes-500";
+const LOW_RATE_ROWS: &str = "--rows=put-rate-1000,put-rate-500-2048B,watch-many-10000-rate-500,lease-keepalive-rate-300,kubernetes-100";
 /// Code layout matters most at a low rate, where each request finds cold caches. The other runs execute about 50 times as much
 /// code, so this weight gives the low-rate run three quarters of the profile.
 const LOW_RATE_WEIGHT: u32 = 150;

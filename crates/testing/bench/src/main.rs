@@ -117,7 +117,7 @@ enum Run {
     Range(RunArguments),
     /// Lists of all keys in pages of `--keys`; counts pages.
     Page(RunArguments),
-    /// The requests of a Kubernetes cluster. `--rate` should be a fifth of `--nodes`.
+    /// The requests of a Kubernetes cluster. A node sends a heartbeat every ten seconds, and rollouts make up the rest of `--rate`.
     Kubernetes(RunArguments),
     /// Ranges and puts.
     Mixed(RunArguments),

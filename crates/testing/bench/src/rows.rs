@@ -68,8 +68,10 @@ const ROWS: &[(&str, &str)] = &[
     // This user may use all keys. It is not root, because root skips the permission check.
     ("put-64-auth", "put --clients 64 --conns 8 --key-space 100000 --user bench:bench"),
     ("get-linearizable-64-auth", "range --clients 64 --conns 8 --user bench:bench"),
-    ("kubernetes-500", "kubernetes --clients 64 --conns 3 --nodes 500 --rate 100 --tls"),
-    (LARGE_ROW, "kubernetes --clients 64 --conns 3 --nodes 5000 --rate 1000 --tls"),
+    // The size and the rate of `tests/benchmarks/control-plane/run`. In the larger clusters, half of the requests are heartbeats.
+    ("kubernetes-100", "kubernetes --clients 64 --conns 204 --nodes 100 --rate 190 --tls"),
+    ("kubernetes-500", "kubernetes --clients 64 --conns 204 --nodes 500 --rate 100 --tls"),
+    (LARGE_ROW, "kubernetes --clients 64 --conns 204 --nodes 5000 --rate 1000 --tls"),
     ("restart-and-memory", "fill --clients 8 --conns 4 --batch 100"),
 ];
 

@@ -134,7 +134,8 @@ pub(crate) async fn run(
         Workload::Range => range(bench, plan, server, 1.0).await,
         Workload::Page => page(bench, plan, server).await,
         Workload::Kubernetes => {
-            kubernetes::run(bench.connections.clone(), shape.nodes.into(), plan, server).await
+            kubernetes::run(&bench.connections, addresses.len(), shape.nodes.into(), plan, server)
+                .await
         }
         Workload::Mixed => range(bench, plan, server, shape.read_share).await,
         Workload::LeaseGrant => lease_grant(bench, plan, server).await,
