@@ -26,7 +26,7 @@ use crate::{
 /// Ticks that a member which has just started leaves a leader to show itself: a heartbeat comes every tick.
 pub const LISTEN_TICKS: u32 = 2;
 /// Ticks between the first campaigns of members that start together. Enough for an election.
-pub(super) const TURN_TICKS: u32 = 2;
+const TURN_TICKS: u32 = 2;
 
 /// The kind of campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -266,6 +266,16 @@ impl<S: Storage> Core<S> {
             );
             return;
         }
+        if is_pre_vote && self.outranks(from, &request) {
+            self.trace_vote(
+                "ignored",
+                kind,
+                from,
+                &request,
+                format_args!(": asking for pre-votes too"),
+            );
+            return;
+        }
         let is_free = self.vote == from
             || (self.vote == NodeId::NONE && self.leader == NodeId::NONE)
             || (is_pre_vote && term > self.term);
@@ -295,7 +305,7 @@ impl<S: Storage> Core<S> {
             self.has_taken_part = true;
         }
         if grant && is_pre_vote {
-            self.defer_failover_to(from);
+            self.defer_failover();
         }
         // If two members both win the pre-vote and campaign, they may split the votes, and the group has no leader
         // for another election timeout. So the one with the lower id steps back.

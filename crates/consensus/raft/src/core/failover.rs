@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use super::Core;
-use super::election::{Campaign, LISTEN_TICKS, TURN_TICKS};
+use super::election::{Campaign, LISTEN_TICKS};
 use crate::{
     config::ReadMode,
     message::{Body, Message, VoteRequest},
@@ -20,6 +20,10 @@ use crate::{
     trace::trace,
     types::{NodeId, Role, Term},
 };
+
+/// Ticks for which a member does not ask after it has granted a pre-vote. The other repeats its request on each tick until it
+/// campaigns, so this is enough however slow the link is.
+const DEFER_TICKS: u32 = 3;
 
 /// The state of a follower whose leader seems to be gone.
 #[derive(Debug)]
@@ -73,11 +77,17 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Leaves the election to a member that got this one's pre-vote. Of two that ask at once, the higher id goes on.
-    pub(super) fn defer_failover_to(&mut self, candidate: NodeId) {
-        let Some(failover) = &mut self.failover else { return };
-        failover.asks_in = TURN_TICKS;
-        if candidate > self.config.id {
+    /// Returns whether this member asks for pre-votes, and wins the tie with a candidate that has the same log. If each granted the
+    /// other's request, both would campaign.
+    pub(super) fn outranks(&self, candidate: NodeId, request: &VoteRequest) -> bool {
+        let is_asking = self.failover.as_ref().is_some_and(|failover| !failover.granted.is_empty());
+        is_asking && request.last == self.log.last_id() && candidate < self.config.id
+    }
+
+    /// Leaves the election to a member that got this one's pre-vote.
+    pub(super) fn defer_failover(&mut self) {
+        if let Some(failover) = &mut self.failover {
+            failover.asks_in = DEFER_TICKS;
             failover.granted.clear();
         }
     }

@@ -15,6 +15,7 @@ struct Group {
     in_flight: VecDeque<(u64, Message)>,
     /// The members without a link to [`LEADER`].
     cut_off: BTreeSet<NodeId>,
+    link_ms: u64,
     now_ms: u64,
 }
 
@@ -32,8 +33,13 @@ impl Group {
             core.bootstrap(&peers).unwrap();
             members.push((core, rng.next_u64() % spread_ms));
         }
-        let mut group =
-            Self { members, in_flight: VecDeque::new(), cut_off: BTreeSet::new(), now_ms: 0 };
+        let mut group = Self {
+            members,
+            in_flight: VecDeque::new(),
+            cut_off: BTreeSet::new(),
+            link_ms: LINK_MS,
+            now_ms: 0,
+        };
         group.run(1);
         group.members[0].0.campaign();
         group.run(TICK_MS + rng.next_u64() % TICK_MS);
@@ -54,8 +60,9 @@ impl Group {
                 if self.now_ms % TICK_MS == *phase {
                     core.tick();
                 }
-                self.in_flight
-                    .extend(settle(core).into_iter().map(|sent| (self.now_ms + LINK_MS, sent)));
+                self.in_flight.extend(
+                    settle(core).into_iter().map(|sent| (self.now_ms + self.link_ms, sent)),
+                );
             }
         }
     }
@@ -107,14 +114,15 @@ fn settle(core: &mut Core<MemoryStorage>) -> Vec<Message> {
 
 #[test]
 fn gone_leader_is_replaced_within_a_few_ticks_and_one_term() {
-    for (size, seed) in (0..400).flat_map(|seed| [(3, seed), (5, seed)]) {
+    for (size, seed) in (0..900).flat_map(|seed| [(3, seed), (5, seed)]) {
         let mut group = Group::new(size, seed, true);
         // In most runs, some followers lack the last entry.
         group.cut_off = (2..=size).filter(|id| (seed >> id) & 1 == 1).map(NodeId).collect();
         group.member(1).propose("write".into()).unwrap();
         group.run(2 * LINK_MS);
         group.refuse(2..=size);
-        group.run(4 * TICK_MS + 10 * LINK_MS);
+        group.link_ms = [LINK_MS, 30, 100][usize::try_from(seed % 3).unwrap()];
+        group.run(4 * TICK_MS + 6 * group.link_ms);
         let (term, leader) = group.view();
         assert!(term == Term(3) && leader > LEADER, "{size} members, seed {seed}: {term} {leader}");
     }
