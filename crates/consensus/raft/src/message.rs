@@ -118,7 +118,7 @@ pub struct Rejection {
 pub struct VoteRequest {
     /// The last entry of the candidate's log.
     pub last: EntryId,
-    /// The leader itself asked for this election, so a voter need not protect the leader's lease.
+    /// The leader itself asked for this election, or a quorum has found it gone, so a voter need not protect the leader's lease.
     pub transfer: bool,
 }
 

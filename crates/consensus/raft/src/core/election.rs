@@ -35,7 +35,7 @@ pub(super) enum Campaign {
     PreElection,
     /// Raises the term and asks for votes.
     Election,
-    /// Like `Election`, but requested by the leader, so voters ignore the leader's lease.
+    /// Like `Election`, but requested by the leader or after a failover's pre-vote, so voters ignore the leader's lease.
     Transfer,
 }
 
@@ -306,6 +306,10 @@ impl<S: Storage> Core<S> {
         }
         if grant && is_pre_vote {
             self.defer_failover();
+        }
+        // This candidate has deposed the leader, and may not win in its place.
+        if request.transfer && is_free && !grant && self.config.compat == CompatMode::Hardened {
+            self.begin_failover();
         }
         // If two members both win the pre-vote and campaign, they may split the votes, and the group has no leader
         // for another election timeout. So the one with the lower id steps back.

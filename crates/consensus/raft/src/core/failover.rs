@@ -46,14 +46,21 @@ impl<S: Storage> Core<S> {
     /// Reports evidence that a member's process is gone, such as a refused connection. If that is the leader, an election may begin
     /// before the election timeout. Without PreVote, or with lease-based reads, this does nothing.
     pub fn report_gone(&mut self, member: NodeId) {
-        let is_allowed = self.config.pre_vote && self.config.read_mode == ReadMode::Safe;
-        let is_leader = self.role == Role::Follower && self.leader == member;
-        if !is_allowed || !is_leader || self.failover.is_some() {
+        if self.role == Role::Follower && self.leader == member {
+            self.begin_failover();
+        }
+    }
+
+    pub(super) fn begin_failover(&mut self) {
+        if !self.config.pre_vote
+            || self.config.read_mode != ReadMode::Safe
+            || self.failover.is_some()
+        {
             return;
         }
         trace!(
             self.config.trace,
-            Info, "{} suspects that leader {member} is gone at term {}", self.config.id, self.term
+            Info, "{} suspects that the leader is gone at term {}", self.config.id, self.term
         );
         let granted = BTreeSet::new();
         self.failover = Some(Failover { grants_in: LISTEN_TICKS, asks_in: LISTEN_TICKS, granted });
@@ -101,7 +108,8 @@ impl<S: Storage> Core<S> {
         granted.insert(from);
         let voters = &self.tracker.config.voters;
         if voters.vote_result(|id| granted.contains(&id).then_some(true)) == VoteResult::Won {
-            self.start_campaign(Campaign::Election);
+            // The higher term deposes a leader that has just come back, so voters must not wait for its lease.
+            self.start_campaign(Campaign::Transfer);
         }
     }
 }

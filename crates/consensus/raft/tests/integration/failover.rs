@@ -129,6 +129,22 @@ fn gone_leader_is_replaced_within_a_few_ticks_and_one_term() {
 }
 
 #[test]
+fn leader_that_returns_at_any_moment_causes_no_election_timeout() {
+    for (seed, away_ms) in (0..8).flat_map(|seed| (100..320).map(move |away_ms| (seed, away_ms))) {
+        let mut group = Group::new(3, seed, true);
+        group.link_ms = 10;
+        group.refuse(2..=3);
+        group.run(away_ms);
+        group.cut_off.clear();
+        if seed >= 4 {
+            group.member(1).propose("write".into()).unwrap();
+        }
+        group.run(5 * TICK_MS);
+        assert_ne!(group.view().1, NodeId::NONE, "seed {seed}, after {away_ms} ms");
+    }
+}
+
+#[test]
 fn minority_with_wrong_evidence_keeps_following_its_leader() {
     for (size, minority) in [(3, 3..=3), (5, 4..=5)] {
         let mut group = Group::new(size, 1, true);

@@ -233,11 +233,18 @@ impl RaftNode {
         traces::proposed(span);
         let begun = tokio::time::Instant::now();
         let deadline = begun + self.config.request_timeout();
+        let had_leader = self.status.leader() != raft::NodeId::NONE;
+        let timed_out = || Refusal::from(self.leader_view().explain_timeout(begun.into_std()));
         let refusal = loop {
             if self.status.leader() == raft::NodeId::NONE
                 && let Err(refusal) = self.wait_for_leader(deadline).await
             {
-                break refusal;
+                // etcd would have sent it to that leader, and waited for the outcome.
+                break if had_leader && refusal == Refusal::NoLeaderInTime {
+                    timed_out()
+                } else {
+                    refusal
+                };
             }
             let leader = self.status.leader();
             let mut waiting = self.pipeline.waiters.register(request_id, data.clone());
@@ -262,7 +269,7 @@ impl RaftNode {
                     failure_guard.settle();
                     return Err(Refusal::Stopped);
                 }
-                Err(_) => break self.leader_view().explain_timeout(begun.into_std()).into(),
+                Err(_) => break timed_out(),
             }
             // Raft dropped the proposal: the leader is changing or cannot be reached, or the log is full for the moment.
             let again = tokio::time::Instant::now() + self.config.heartbeat;
@@ -271,7 +278,7 @@ impl RaftNode {
             }
             if again >= deadline {
                 // etcd's error for a follower that cannot reach its leader.
-                break self.leader_view().explain_timeout(begun.into_std()).into();
+                break timed_out();
             }
             let mut leadership = self.status.leadership();
             if self.status.leader() == leader {

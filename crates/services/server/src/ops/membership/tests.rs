@@ -302,6 +302,10 @@ async fn cancelled_membership_change_keeps_its_turn_for_a_request_timeout() {
     server.raft.status.wait_applied(LogIndex(2)).await;
     let from = other_member(server);
     follow(server, from).await;
+    // A change that finds no connection is not in progress.
+    let _silent =
+        std::os::unix::net::UnixListener::bind(server.config.data_dir.join("other-member"))
+            .unwrap();
 
     let moved = socket_url(&dir, "moved");
     let brief = Duration::from_millis(10);
