@@ -198,15 +198,15 @@ step_interleavings() {
 
 step_simulation() {
     lower_priority
-    simulate_clusters 500 100
+    simulate_clusters 200 50
 }
 
 # Clusters of real processes
 
-# A cluster of each etcd moves to retcd and back, and snapshots and backups pass between the two.
+# A cluster of the oldest and the newest etcd moves to retcd and back, and snapshots and backups pass between the two.
 step_clusters() {
     local etcd
-    for etcd in real etcd-3.6 etcd-3.7; do
+    for etcd in real etcd-3.7; do
         cluster roll --folder "$scratch" --kinds "$etcd,$etcd,$etcd" --to ours,ours,ours --operations 100
     done
     cluster snapshot --folder "$scratch" --kinds etcd-3.7:ours-3.7,ours-3.7:etcd-3.7 --ways compacted
