@@ -9,7 +9,6 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -25,7 +24,7 @@ use crate::access::Access;
 use crate::background::Background;
 use crate::dataset::{Dataset, store_puts};
 use crate::grpc::{self, Connection, frame};
-use crate::steady_puts::{p99, pauses, put_until};
+use crate::steady_puts::{p99, p99_without, pauses, put_until};
 use crate::{backup, control, load, process, report};
 
 /// Time before and after a job in which the puts run too.
@@ -72,8 +71,13 @@ enum Job {
     Defragmentation,
 }
 
-const FIGURES: [&str; 4] =
-    ["time", "put p99", "longest pause", "longest pause without the control's"];
+const FIGURES: [&str; 5] = [
+    "time",
+    "put p99",
+    "put p99 without the control's",
+    "longest pause",
+    "longest pause without the control's",
+];
 type Figures = [Duration; FIGURES.len()];
 
 struct Server {
@@ -169,12 +173,21 @@ impl Server {
             anyhow::Ok((took, begun..Instant::now(), writer.finish().await?))
         };
         let ((took, time, puts), stalls) =
-            control::beside(folder, Duration::from_millis(10), || crate::block_on(work))?;
+            control::beside(folder, control::INTERVAL, || crate::block_on(work))?;
         ensure!(puts.iter().all(|put| put.is_ok), "a put failed");
         let longest = |stalls: &[_]| {
-            pauses(&puts, &time).map(|pause| unshared(&pause, stalls)).max().unwrap_or_default()
+            pauses(&puts, &time)
+                .map(|pause| control::unshared(&pause, stalls))
+                .max()
+                .unwrap_or_default()
         };
-        Ok([took, p99(&puts, &time), longest(&[]), longest(&stalls)])
+        Ok([
+            took,
+            p99(&puts, &time),
+            p99_without(&puts, &time, &stalls),
+            longest(&[]),
+            longest(&stalls),
+        ])
     }
 
     async fn run(&self, job: Job, saved: &File) -> Result<()> {
@@ -225,12 +238,4 @@ async fn save(connection: &Connection, mut output: impl Write) -> Result<()> {
         output.write_all(&message)?;
     }
     Ok(messages.finish().await?)
-}
-
-/// Returns the part of a pause in which the control was not waiting too.
-fn unshared(pause: &Range<Instant>, stalls: &[Range<Instant>]) -> Duration {
-    let shared = stalls.iter().map(|stall| {
-        stall.end.min(pause.end).saturating_duration_since(stall.start.max(pause.start))
-    });
-    (pause.end - pause.start).saturating_sub(shared.sum())
 }

@@ -82,8 +82,18 @@ pub(crate) async fn call_until(
 
 /// Returns the 99th percentile of the latencies of the puts that were due in this time.
 pub(crate) fn p99(puts: &[Put], time: &Range<Instant>) -> Duration {
+    p99_without(puts, time, &[])
+}
+
+/// Like [`p99`], without the time in which the [control](crate::control) was stalled too.
+pub(crate) fn p99_without(
+    puts: &[Put],
+    time: &Range<Instant>,
+    stalls: &[Range<Instant>],
+) -> Duration {
     let due = puts.iter().filter(|put| time.contains(&put.intended));
-    let mut latencies: Vec<Duration> = due.map(|put| put.ended - put.intended).collect();
+    let mut latencies: Vec<Duration> =
+        due.map(|put| crate::control::unshared(&(put.intended..put.ended), stalls)).collect();
     latencies.sort_unstable();
     latencies.get(latencies.len() * 99 / 100).copied().unwrap_or_default()
 }

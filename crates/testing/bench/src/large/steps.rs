@@ -19,12 +19,13 @@ use super::page_cache::CacheLimit;
 use super::{Arguments, POLL_INTERVAL, STEP_TIMEOUT, Step, fill, leases, revision, status};
 use crate::access::Access;
 use crate::background::Background;
+use crate::control::{self, Control};
 use crate::dataset::Dataset;
 use crate::degraded::endpoint;
 use crate::grpc::{self, Connection, Incoming, Outgoing, frame, frame_watch};
 use crate::process::{self, PeakMemory, Processes};
 use crate::report::{Column, duration, time};
-use crate::steady_puts::{Put, call_until, longest_pause, p99};
+use crate::steady_puts::{Put, call_until, longest_pause, p99, p99_without};
 
 const RANDOM_GETS: usize = 2000;
 const WORKING_SET_KEYS: usize = 10_000;
@@ -359,6 +360,7 @@ impl<'a> Run<'a> {
     ) -> Result<()> {
         let calls = self.start_calls(grpc::PUT, rate).await;
         let (file_bytes, before) = (self.file_bytes().await?, self.reads(self.leader)?);
+        let control = Control::start(self.cluster.folder(), control::INTERVAL)?;
         let window = work(self).await?;
         self.record_reads(name, self.leader, before, file_bytes)?;
         let puts = self.finish_calls(calls).await?;
@@ -367,6 +369,8 @@ impl<'a> Run<'a> {
             &format!("{name}: duration / put p99 / longest pause"),
             times.map(duration).join(" / "),
         );
+        let own = p99_without(&puts, &window, &control.finish()?);
+        self.figures.add(&format!("{name}: put p99 without the control's"), duration(own));
         Ok(())
     }
 
