@@ -51,6 +51,7 @@ impl Folder {
             let left = usize::try_from(size_bytes.saturating_sub(offset)).unwrap_or(usize::MAX);
             let mut bytes = vec![0; left.min(PIECE_BYTES)];
             let len = file.read_at(&mut bytes, offset)?;
+            file.evict(offset..offset + len as u64);
             bytes.truncate(len);
             Ok(Piece { bytes: bytes.into(), size_bytes })
         };
@@ -145,7 +146,13 @@ impl NewFile {
                 piece.split_to(piece.len().min(STEP_BYTES)),
             );
             self.len_bytes += step.len() as u64;
-            let write = move || file.write_all_at(&step, offset).and_then(|()| file.sync_data());
+            let write = move || -> io::Result<()> {
+                file.write_all_at(&step, offset)?;
+                file.sync_data()?;
+                // A backup must not displace the database from the page cache. After an error the bytes only stay cached.
+                let _ = rustix::fs::fadvise(&*file, offset, None, rustix::fs::Advice::DontNeed);
+                Ok(())
+            };
             let (written, took) = self.worker.run(move || Ok(vfs::Times::of(write))).await?;
             written?;
             crate::pause(pace, took).await;
