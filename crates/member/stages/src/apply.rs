@@ -107,6 +107,8 @@ pub enum Order<W> {
 pub struct Policy {
     /// Longest time that a change waits for a commit.
     pub commit_interval: Duration,
+    /// The same once many changes wait. At most `commit_interval`.
+    pub busy_commit_interval: Duration,
     /// Most operations that wait for a commit.
     pub commit_ops: u64,
     /// Most bytes that wait for a commit, while none runs. etcd has no such limit; it has no writes either while it commits.

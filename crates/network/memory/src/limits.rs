@@ -31,7 +31,7 @@ pub struct Limits {
     pub commit_bytes: u64,
     /// Applied writes that wait for a commit of the database.
     pub uncommitted_bytes: u64,
-    /// Applied raft entries that stay in memory in case a follower needs them.
+    /// Applied raft entries that stay in memory in case a follower needs them. Older ones are read from the WAL.
     pub log_spare_bytes: u64,
     /// Applied raft entries that stay in memory because a follower needs them.
     pub log_needed_bytes: u64,
@@ -57,7 +57,7 @@ impl Limits {
             applying_bytes: queue(64, 24),
             commit_bytes: queue(64, 64),
             uncommitted_bytes: queue(16, 256),
-            log_spare_bytes: queue(64, 64),
+            log_spare_bytes: queue(64, 4),
             log_needed_bytes: queue(16, 256),
             peer_bytes: size(queue(16, 256)),
         }

@@ -39,6 +39,9 @@ pub use v2_proxy::V2ProxyOptions;
 /// Interval at which a leader checkpoints the remaining time of long leases, as in etcd.
 pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
+/// The default of `--backend-batch-interval`. etcd has 100 ms, but the WAL already makes the writes durable.
+pub const BACKEND_BATCH_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The sampling rate that records every trace.
 pub const TRACES_PER_MILLION_MAX: u32 = 1_000_000;
 

@@ -10,6 +10,10 @@ use crate::commit::{AfterCommit, Job};
 use crate::defrag::Cancellation;
 use crate::{Environment, compaction};
 
+/// Size of the pending changes from which a longer wait saves little. Each commit costs two syncs and rewrites a path of each tree, but
+/// a large one delays the syncs of the WAL.
+const BUSY_BYTES: u64 = 512 << 10;
+
 impl<W> ApplyStage<W> {
     /// Does the work that is due. Call this when no order is left. After [`super::Order::Stop`], nothing is due any more.
     ///
@@ -41,7 +45,7 @@ impl<W> ApplyStage<W> {
     pub fn deadline(&mut self) -> Option<Duration> {
         // A commit that is due while a job runs waits for the job's end, which is an order.
         let has_job = self.has_job();
-        let commit = self.pending_since.map(|since| since + self.policy.commit_interval);
+        let commit = self.commit_deadline();
         let commit = self.disk_space.commit_retry_at.or(commit);
         let timeout = self.policy.request_timeout;
         let alarm = self.over_quota.as_ref().map(|over_quota| over_quota.deadline(timeout));
@@ -51,6 +55,20 @@ impl<W> ApplyStage<W> {
         let space = self.disk_space.deadline().filter(|_| !self.is_stopping);
         let due = [commit.filter(|_| !has_job), defrag, compaction, alarm, space];
         due.into_iter().flatten().min()
+    }
+
+    /// Returns when the pending changes have waited long enough, if there are any.
+    fn commit_deadline(&mut self) -> Option<Duration> {
+        let since = self.pending_since?;
+        let is_busy = self.machine.writer().pending_bytes() >= BUSY_BYTES;
+        Some(
+            since
+                + if is_busy {
+                    self.policy.busy_commit_interval
+                } else {
+                    self.policy.commit_interval
+                },
+        )
     }
 
     /// Updates the storage version to the cluster version, if that is possible now.
@@ -150,18 +168,17 @@ impl<W> ApplyStage<W> {
         if self.is_snapshot_wanted && self.machine.is_suspended() {
             self.is_snapshot_wanted = self.may_drop_skipped();
         }
-        let is_due =
-            self.pending_since.is_some_and(|since| now >= since + self.policy.commit_interval)
-                || ops >= self.policy.commit_ops
-                || self.has_many_deletions()
-                || self.compactions.rewritten_bytes()
-                    >= self.disk_space.space.rewrite_bytes_max().min(compaction::COMMIT_BYTES)
-                || self.machine.writer().pending_bytes()
-                    >= self
-                        .policy
-                        .commit_bytes
-                        .min(self.policy.backlog_bytes)
-                        .min(self.disk_space.space.proposed_bytes_max());
+        let is_due = self.commit_deadline().is_some_and(|deadline| now >= deadline)
+            || ops >= self.policy.commit_ops
+            || self.has_many_deletions()
+            || self.compactions.rewritten_bytes()
+                >= self.disk_space.space.rewrite_bytes_max().min(compaction::COMMIT_BYTES)
+            || self.machine.writer().pending_bytes()
+                >= self
+                    .policy
+                    .commit_bytes
+                    .min(self.policy.backlog_bytes)
+                    .min(self.disk_space.space.proposed_bytes_max());
         let is_wanted = self.is_commit_wanted
             || self.is_snapshot_wanted
             || self.defrag.waits_for_commit()

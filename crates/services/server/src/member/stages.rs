@@ -413,6 +413,7 @@ fn new_node_loop(
     };
     let policy = Policy {
         commit_interval: config.backend_batch_interval,
+        busy_commit_interval: busy_commit_interval(config.backend_batch_interval),
         commit_ops: config.backend_batch_limit as u64,
         commit_bytes: limits.commit_bytes,
         // Writes are held back first. Those that are under way by then still fit, so that reads and leases go on.
@@ -492,4 +493,9 @@ fn founded_alone(config: &Config, membership: &machine::Membership) -> bool {
         && config.initial_cluster.len() == 1
         && !config.force_new_cluster
         && membership.members().len() <= 1
+}
+
+/// With the default `--backend-batch-interval`, a busy member commits as often as etcd. Another value applies at any load.
+fn busy_commit_interval(interval: Duration) -> Duration {
+    if interval == ::config::BACKEND_BATCH_INTERVAL { Duration::from_millis(100) } else { interval }
 }

@@ -505,6 +505,23 @@ async fn quota_limits_puts_during_a_defragmentation() {
     member.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn small_writes_share_one_commit_a_second() {
+    let _watchdog = testenv::watchdog();
+    let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
+    let (member, routes) = unconnected::start_on_disk(unconnected::config(dir.path()), &disk).await;
+    let committed = || member.server.metrics.committing.commit.count();
+    member.server.raft.commit().await.unwrap();
+    let (begun, before) = (std::time::Instant::now(), committed());
+    while committed() < before + 3 {
+        put(&routes, "key").await.unwrap();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    // The start of the member may still ask for commits of its own.
+    assert!(begun.elapsed() >= Duration::from_secs(1), "{:?}", begun.elapsed());
+    member.stop().await;
+}
+
 /// Here, each commit takes until new writes wait for the next one.
 #[tokio::test(flavor = "multi_thread")]
 async fn defrag_gets_its_turn_while_commits_are_always_due() {

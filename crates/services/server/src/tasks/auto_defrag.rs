@@ -32,7 +32,7 @@ pub(crate) async fn run(server: Arc<Server>) {
         waits_for: None,
     });
     loop {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        super::aligned::sleep(SAMPLE_INTERVAL).await;
         if let Some(task) = &mut task {
             task.check(&server).await;
         }

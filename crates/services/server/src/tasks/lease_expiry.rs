@@ -20,6 +20,8 @@ use crate::ops;
 use crate::ops::peer_status;
 use crate::state::{Proposal, RaftNode, Refusal, Server};
 
+/// At most [`lease::TICK`], and a multiple of the step of [`super::aligned`].
+const TICK: Duration = Duration::from_millis(200);
 /// Delay before a request for a voter's applied index.
 const POLL_DELAY: Duration = Duration::from_millis(10);
 /// The same if the last request gave none. A voter that runs etcd never does.
@@ -39,13 +41,16 @@ async fn tick(server: &Server) {
         if !paused.is_zero() {
             tracing::info!(?paused, "extended the leases, because this member was paused");
         }
-        sleep(lease::TICK).await;
+        super::aligned::sleep(TICK).await;
     }
 }
 
 async fn expire(server: &Arc<Server>) {
     let (mut pace, mut voters, mut rounds) = (Pace::default(), Voters::default(), JoinSet::new());
+    let mut leadership = server.raft.status.leadership();
     loop {
+        // A follower needs no timer. The wait fails only if the sender is dropped, but `server` owns it.
+        let _ = leadership.wait_for(|_| server.raft.status.is_leader()).await;
         let applied = if pace.has_backlog() { voters.poll(server) } else { Vec::new() };
         let next_round = pace.next_round(server.raft.status.commit().0, &applied);
         let wait = next_round.map_or(Duration::MAX, |at| at.saturating_sub(server.leases.now()));

@@ -4,6 +4,7 @@
 //! The tasks of the automatic features only collect facts and carry out the decisions of [`automation`].
 //! Work that a client can request too is in [`crate::ops`]. Each task gets the `Server`.
 
+mod aligned;
 pub(crate) mod auto_defrag;
 pub(crate) mod backup;
 pub(crate) mod certificates;

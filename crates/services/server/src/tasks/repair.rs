@@ -19,7 +19,7 @@ use crate::ops::peer_status;
 use crate::state::Server;
 
 /// Interval between two looks at the backend's finding.
-const INTERVAL: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Time for which reads trust a page that was verified.
 const VERIFIED_TIME: Duration = Duration::from_secs(1);
@@ -48,7 +48,7 @@ async fn watch(server: &Server) {
         let generation = backend.generation();
         server.health.damaged_database.set(server.storage.has_wrong_checksum());
         let Some(damage) = backend.damage() else {
-            sleep(INTERVAL).await;
+            super::aligned::sleep(INTERVAL).await;
             continue;
         };
         server.pipeline.node.send_all([Request::CheckDamage.into()]);

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use stages::SpaceStatus;
 use stages::node::Input;
 use stages::stall::{Sample, Stage, StallDetector};
-use tokio::time::MissedTickBehavior;
 
 use crate::driver::activity::{Activities, Sampler};
 use crate::pipeline::Work;
@@ -19,10 +18,8 @@ use crate::state::Server;
 pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
     let mut sampler = Sampler::new(activities);
     let mut detector = StallDetector::new(server.config.election_ticks());
-    let mut interval = tokio::time::interval(server.config.heartbeat);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        interval.tick().await;
+        super::aligned::sleep(server.config.heartbeat).await;
         let [wal, commit, apply] = sampler.sample();
         // A write that waits for space is a stall too: without commits, a leader can send no snapshot.
         let SpaceStatus { wal_waits, commit_waits, .. } = *server.health.space.borrow();

@@ -26,7 +26,7 @@ pub(crate) async fn run(server: Arc<Server>) {
     });
     let (mut stalls, epoch) = (server.health.stall.subscribe(), Instant::now());
     loop {
-        tokio::time::sleep(config.election / 2).await;
+        super::aligned::sleep(config.election / 2).await;
         let has_changed = stalls.has_changed().unwrap_or(false);
         // A leader of an earlier release does not know the shortage, and would prefer this member.
         let is_short = server.health.space.borrow().is_short;
