@@ -179,17 +179,21 @@ impl Answer {
 fn is_same(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Object(left), Value::Object(right)) => {
-            left.len() == right.len()
-                && left.iter().all(|(name, value)| match (name.as_str(), right.get(name)) {
-                    (_, None) => false,
-                    ("expiration", Some(_)) => true,
-                    ("ttl", Some(other)) => {
-                        let seconds = |value: &Value| value.as_i64().unwrap_or(i64::MIN);
-                        seconds(value).abs_diff(seconds(other)) <= TIMEOUT.as_secs()
+            left.keys().chain(right.keys().filter(|name| !left.contains_key(*name))).all(|name| {
+                match (name.as_str(), left.get(name), right.get(name)) {
+                    ("ttl", one, other) if left.contains_key("expiration") => {
+                        // A TTL of zero is left out. An event has that if it is replayed just after its expiry.
+                        let seconds = |ttl: Option<&Value>| {
+                            ttl.map_or(Some(0), Value::as_i64).unwrap_or(i64::MIN)
+                        };
+                        seconds(one).abs_diff(seconds(other)) <= TIMEOUT.as_secs()
                     }
-                    ("nodes", Some(other)) => is_same(&sorted(value), &sorted(other)),
-                    (_, Some(other)) => is_same(value, other),
-                })
+                    (_, None, _) | (_, _, None) => false,
+                    ("expiration", ..) => true,
+                    ("nodes", Some(one), Some(other)) => is_same(&sorted(one), &sorted(other)),
+                    (_, Some(one), Some(other)) => is_same(one, other),
+                }
+            })
         }
         (Value::Array(left), Value::Array(right)) => {
             left.len() == right.len()
