@@ -49,7 +49,13 @@ async fn expire(server: &Arc<Server>) {
     let (mut pace, mut voters, mut rounds) = (Pace::default(), Voters::default(), JoinSet::new());
     let mut leadership = server.raft.status.leadership();
     loop {
-        // A follower needs no timer. The wait fails only if the sender is dropped, but `server` owns it.
+        // A follower needs no timer. Its last rounds end first, because their duration sets the pace.
+        while !server.raft.status.is_leader()
+            && let Some(Ok(round)) = rounds.join_next().await
+        {
+            pace.end_round(round, server.leases.now());
+        }
+        // The wait fails only if the sender is dropped, but `server` owns it.
         let _ = leadership.wait_for(|_| server.raft.status.is_leader()).await;
         let applied = if pace.has_backlog() { voters.poll(server) } else { Vec::new() };
         let next_round = pace.next_round(server.raft.status.commit().0, &applied);
