@@ -14,6 +14,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use super::build::Build;
+use super::content::{ENTRYPOINT, PROGRAMS};
 use super::{DEFAULT_TARGET, tools};
 
 /// The targets of calls through pointers are not recorded: `etcd` ends by a signal, and would not write them. Both builds need
@@ -31,10 +32,13 @@ const FEATURE_FLAGS: [&str; 3] = [
 ];
 
 /// The rows at a fixed rate, which run a second time with [`LOW_RATE_WEIGHT`].
-const LOW_RATE_ROWS: &str = "--rows=put-rate-1000,put-rate-500-2048B,watch-many-10000-rate-500,lease-keepalive-rate-300,kubernetes-100";
-/// Code layout matters most at a low rate, where each request finds cold caches. The other runs execute about 50 times as much
+const LOW_RATE_ROWS: &str =
+    "--rows=put-rate-1000,put-rate-500-2048B,watch-many-10000-rate-500,lease-keepalive-rate-300";
+/// The model of a Kubernetes cluster, which is what most members serve. It runs long enough to be about half of the low-rate run.
+const KUBERNETES_RUN: [&str; 2] = ["--rows=kubernetes-100", "--seconds=30"];
+/// Code layout matters most at a low rate, where each request finds cold caches. The other runs execute about 30 times as much
 /// code, so this weight gives the low-rate run three quarters of the profile.
-const LOW_RATE_WEIGHT: u32 = 150;
+const LOW_RATE_WEIGHT: u32 = 90;
 /// Flags that save cache misses and mispredicted branches in code that runs after a sleep. The instrumented build lacks them, so
 /// they must not change the control flow that a profile refers to. `-Cjump-tables=no` would.
 const LAYOUT: [&str; 4] = [
@@ -60,7 +64,11 @@ pub(crate) fn run(root: &Path) -> Result<PathBuf> {
     let target = root.join("target");
 
     let mut bench = tools::cargo();
-    bench.current_dir(root).args(["build", "--locked", "--release", "--package", "bench"]);
+    bench.current_dir(root).args(["build", "--locked", "--release", "--bin=bench"]);
+    // With the same packages as `.ci/long`, the dependencies have the same features, and cargo reuses its build.
+    for package in PROGRAMS.iter().chain(&[ENTRYPOINT, "bench", "testkit"]) {
+        bench.args(["--package", package]);
+    }
     tools::build(bench.arg("--target-dir").arg(&target))?;
     let build = Build {
         target: DEFAULT_TARGET,
@@ -92,6 +100,7 @@ pub(crate) fn run(root: &Path) -> Result<PathBuf> {
         tools::run(&mut bench)?;
     }
     tools::run(compare(&low_rate, "3").args(["--seconds", "3", LOW_RATE_ROWS]))?;
+    tools::run(compare(&low_rate, "3").args(KUBERNETES_RUN))?;
 
     let counts = target.join("etcd.profdata");
     let mut command = Command::new(merge);
