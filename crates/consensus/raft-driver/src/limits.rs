@@ -37,7 +37,7 @@ impl Limits {
     pub const DEFAULT: Self = Self {
         proposed_bytes: 64 * MIB,
         applying_bytes: 24 * MIB,
-        spare_bytes: 64 * MIB,
+        spare_bytes: 4 * MIB,
         needed_bytes: 256 * MIB,
     };
 
@@ -54,6 +54,11 @@ impl Limits {
         // One more share is for small proposals, which the members do not count.
         let shares = self.proposed_bytes.saturating_mul(members + 1);
         shares.max(self.proposed_bytes.saturating_mul(16).min(Self::DEFAULT.proposed_bytes))
+    }
+
+    /// Entries that stay in memory for a follower that is silent, for example during its restart.
+    pub(crate) fn absence_bytes(&self) -> u64 {
+        self.needed_bytes / 4
     }
 
     /// Unacknowledged entries for one follower. Less than a follower accepts, so that one with a slow WAL ignores none, and

@@ -22,7 +22,8 @@
 //! entry is already compacted, and nothing for any follower when leadership ends.
 //!
 //! Memory is only a cache. Entries beyond its limits are evicted, and read from the WAL for a follower that needs them. The WAL keeps
-//! them as far as its disk allows ([`Retention::needed_after`]).
+//! them as far as its disk allows ([`Retention::needed_after`]). On a tight volume that may be almost none, so memory also holds what a
+//! silent follower lacks, up to `Limits::absence_bytes`.
 //!
 //! Invariants
 //! - entries that are not applied are never compacted or evicted;
@@ -112,12 +113,12 @@ impl Retention {
             return None;
         }
         let applied = core.applied_index();
-        let not_lacked = |first| self.lacked_after(core, first).fold(applied, LogIndex::min);
-        let compact = self.compactable.min(not_lacked(storage.first_index()));
+        let not_needed = self.needed_after(core).map_or(applied, |index| index.min(applied));
+        let compact = self.compactable.min(not_needed);
         let mut evict = compact;
         // Remove a quarter at once, so that the log is not searched again with every new entry.
         if size_bytes > spare_bytes {
-            let not_lacked = not_lacked(storage.first_in_memory());
+            let not_lacked = self.evictable(core, limits);
             evict = evict.max(storage.excess(limits.restart_bytes(), not_lacked));
         }
         if size_bytes > limits.needed_bytes && storage.excess(limits.needed_bytes, applied) > evict
@@ -130,19 +131,19 @@ impl Retention {
 
     /// Returns the entry after which the follower that is furthest behind needs the log, if entries are kept for any.
     pub(crate) fn needed_after(&self, core: &Core<MemoryStorage>) -> Option<LogIndex> {
-        self.lacked_after(core, core.storage().first_index()).min()
+        lacked_after(core, core.storage().first_index(), |id, progress| {
+            self.keeps_entries_for(id, progress)
+        })
     }
 
-    /// Returns the last entry of each follower that entries are kept for, and that needs none before `first`.
-    fn lacked_after(
-        &self,
-        core: &Core<MemoryStorage>,
-        first: LogIndex,
-    ) -> impl Iterator<Item = LogIndex> {
-        core.progress()
-            .filter(move |&(id, progress)| id != core.id() && self.keeps_entries_for(id, progress))
-            .map(|(_, progress)| progress.replicates_after())
-            .filter(move |held| held.next() >= first)
+    /// Returns the last applied entry that no follower should get from memory.
+    fn evictable(&self, core: &Core<MemoryStorage>, limits: &Limits) -> LogIndex {
+        let (storage, applied) = (core.storage(), core.applied_index());
+        let has_room_for_absence = storage.size_bytes() <= limits.absence_bytes();
+        let lacked_after = lacked_after(core, storage.first_in_memory(), |id, progress| {
+            has_room_for_absence || self.keeps_entries_for(id, progress)
+        });
+        lacked_after.map_or(applied, |index| index.min(applied))
     }
 
     /// Whether entries are kept for a follower: it has responded within an election timeout, or is getting the database.
@@ -151,6 +152,19 @@ impl Retention {
             || progress.recent_active
             || self.kept_until.get(&id).is_some_and(|&until| until > self.now)
     }
+}
+
+/// Returns the last entry of the follower that is furthest behind, among those that count and need no entry before `first`.
+fn lacked_after(
+    core: &Core<MemoryStorage>,
+    first: LogIndex,
+    counts: impl Fn(NodeId, &Progress) -> bool,
+) -> Option<LogIndex> {
+    core.progress()
+        .filter(|&(id, progress)| id != core.id() && counts(id, progress))
+        .map(|(_, progress)| progress.replicates_after())
+        .filter(|held| held.next() >= first)
+        .min()
 }
 
 #[cfg(test)]

@@ -520,6 +520,35 @@ fn follower_that_was_briefly_away_needs_no_snapshot_however_little_memory_there_
     group.assert_caught_up(3);
 }
 
+/// Writes this many entries of 10 kB while member 3 is silent. Memory has room for 2 spare entries, and for 25 during an absence.
+fn write_during_absence(entries: usize) -> Group {
+    let mut group = Group::new();
+    let limits =
+        crate::Limits { spare_bytes: 25_000, needed_bytes: 1_040_000, ..crate::Limits::DEFAULT };
+    group.members.values_mut().for_each(|member| member.set_limits(limits));
+    group.disconnected.insert(3);
+    group.tick(3 * u64::from(ELECTION_TICKS));
+    (0..entries).for_each(|_| group.put(Bytes::from(vec![1; 10_000])));
+    group
+}
+
+/// A tight volume purges the WAL early, and may have no room for a second database either.
+#[test]
+fn follower_that_was_briefly_away_needs_no_snapshot_if_the_wal_was_purged() {
+    let mut group = write_during_absence(20);
+    assert!(group.members[&2].log_bytes() <= 25_000, "only the leader keeps the entries");
+    group.wal.clear();
+    group.disconnected.remove(&3);
+    group.assert_caught_up(3);
+    group.tick(1);
+    assert!(group.leader().log_bytes() <= 25_000);
+}
+
+#[test]
+fn follower_that_stays_away_holds_no_memory() {
+    assert!(write_during_absence(30).leader().log_bytes() <= 25_000);
+}
+
 #[test]
 fn follower_with_a_stalled_wal_gets_one_empty_probe_per_tick_and_no_snapshot() {
     let mut group = Group::new();

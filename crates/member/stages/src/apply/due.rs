@@ -61,14 +61,9 @@ impl<W> ApplyStage<W> {
     fn commit_deadline(&mut self) -> Option<Duration> {
         let since = self.pending_since?;
         let is_busy = self.machine.writer().pending_bytes() >= BUSY_BYTES;
-        Some(
-            since
-                + if is_busy {
-                    self.policy.busy_commit_interval
-                } else {
-                    self.policy.commit_interval
-                },
-        )
+        let interval =
+            if is_busy { self.policy.busy_commit_interval } else { self.policy.commit_interval };
+        Some(since + interval)
     }
 
     /// Updates the storage version to the cluster version, if that is possible now.
