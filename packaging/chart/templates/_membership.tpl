@@ -41,6 +41,27 @@ The replicas do not tell: `kubectl scale` changes them.
 {{ include "retcd.running-cluster" . | splitList "," | compact | len }}
 {{- end }}
 
+{{/*
+Refuses to turn TLS on or off in a healthy cluster, because the stored peer URLs keep their scheme. It allows the way back for a release
+that is not ready, and a migration by an operator who sets the peer URLs or restarts the pods.
+*/}}
+{{- define "retcd.validate-scheme" -}}
+{{- $running := include "retcd.running-cluster" . }}
+{{- $isChanged := and (contains "," $running) (not (contains (printf "=%s://" (include "retcd.scheme" .)) $running)) }}
+{{- $hasOwnUrls := pick (.Values.settings | default dict) "ETCD_INITIAL_CLUSTER" "ETCD_LISTEN_PEER_URLS" }}
+{{- if and $isChanged (not $hasOwnUrls) }}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $ready := int (dig "status" "readyReplicas" 0 $live) }}
+{{- $isHealthy := and $ready (eq $ready (int (dig "spec" "replicas" 0 $live))) }}
+{{- $isUpdated := eq $ready (int (dig "status" "updatedReplicas" 0 $live)) }}
+{{- if and $isHealthy $isUpdated (eq (dig "spec" "updateStrategy" "type" "" $live) "RollingUpdate") }}
+{{- fail (join "\n" (list
+  (printf "this upgrade would turn TLS %s, and the members would no longer reach each other." (ternary "off" "on" (empty .Values.tls.secret)))
+  "Keep tls.secret as it is in `helm get values`. To change it, install a new release, and restore a backup into it.")) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* The claims that an uninstalled release has left, as JSON: `used` by the new members, and `surplus`. */}}
 {{- define "retcd.old-claims" -}}
 {{- $claims := dict "used" list "surplus" list }}

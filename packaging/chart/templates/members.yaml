@@ -1,5 +1,6 @@
 {{- include "retcd.validate" . }}
 {{- include "retcd.validate-update" . }}
+{{- include "retcd.validate-scheme" . }}
 {{- $wait := int (include "retcd.quorum-wait" .) }}
 {{- $delay := int (dig "shutdownDelaySeconds" 5 .Values.AsMap) }}
 {{- $backups := .Values.backups | default dict }}
