@@ -20,14 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use backend::schema::{lease, meta};
-use ids::MemberId;
+use machine::membership::document;
 use machine::{Committed, EntrySubject, entry_subject, v2_request};
 use mvcc::Rules;
 use proto::etcdserverpb::RangeRequest;
 use proto::leasepb::Lease;
-use proto::raftpb::{self, ConfChangeType};
 use sha256::Sha256;
-use v2store::{AUTH, Expiry, KEYS, Store};
+use v2store::{AUTH, KEYS, Store};
 use vfs::{Dir, OpenMode, overlay};
 
 use crate::{Dirs, Error};
@@ -122,7 +121,8 @@ impl From<backend::Error> for V2KeysError {
 /// # Errors
 /// See [`V2KeysError`].
 pub fn read_v2_keys(dirs: &Dirs, now: Duration) -> Result<V2Keys, V2KeysError> {
-    let applied = meta::consistent_index(&backend::open_view(&dirs.snap, backend::DB_FILE)?)?;
+    let database = backend::open_view(&dirs.snap, backend::DB_FILE)?;
+    let applied = meta::consistent_index(&database)?;
     let (snapshot, log) = dirs.read_log()?;
     let store = snapshot.map(|snapshot| Store::load(&snapshot.data.unwrap_or_default()));
     let mut store = store.transpose()?.unwrap_or_default();
@@ -133,7 +133,8 @@ pub fn read_v2_keys(dirs: &Dirs, now: Duration) -> Result<V2Keys, V2KeysError> {
         let index = entry.index;
         let entry = Committed::from_entry(entry).map_err(invalid)?;
         if let machine::Payload::ConfChange(change) = &entry.payload {
-            change_members(&mut store, change);
+            let applied_to = (index <= applied).then_some(&database);
+            document::replay_conf_change(&mut store, change, applied_to).map_err(Error::Machine)?;
         } else if let Some(request) = v2_request(entry.clone()).map_err(invalid)? {
             // The member's own store has refused the same requests.
             let _ = machine::v2::execute(&mut store, &request, now);
@@ -147,22 +148,6 @@ pub fn read_v2_keys(dirs: &Dirs, now: Duration) -> Result<V2Keys, V2KeysError> {
         count => Err(V2KeysError::BehindLog { count }),
     }
 }
-
-/// Counts a change of the members in the store's index, which requests may have as a condition.
-fn change_members(store: &mut Store, change: &raftpb::ConfChange) {
-    let member = format!("/0/members/{}", MemberId(change.node_id));
-    // A refused change has no effect on the index, as in etcd.
-    let _ = if change.r#type == ConfChangeType::ConfChangeRemoveNode as i32 {
-        let removed = format!("/0/removed_members/{}", MemberId(change.node_id));
-        store
-            .delete(&member, true, true, Duration::ZERO)
-            .and_then(|_| store.create(&removed, Some(""), false, NEVER, Duration::ZERO))
-    } else {
-        store.set(&format!("{member}/raftAttributes"), Some(""), NEVER, Duration::ZERO)
-    };
-}
-
-const NEVER: Expiry = Expiry { at: None, is_refresh: false };
 
 /// Sorts the nodes of a store by what becomes of them.
 fn sort(store: &Store, now: Duration) -> V2Keys {

@@ -62,13 +62,7 @@ impl SharedV2 {
 
     /// Records that a member was added, changed or removed, which the membership already shows.
     pub(crate) fn change_member(&self, change: &PeerChange, membership: &Membership) {
-        let store = &mut self.lock().store;
-        let changed = match change {
-            PeerChange::Add { id, .. } => document::add_member(store, membership, *id),
-            PeerChange::Update { id, .. } => document::update_member(store, membership, *id),
-            PeerChange::Remove { id } => document::remove_member(store, *id),
-        };
-        warn_of(changed);
+        warn_of(document::change_member(&mut self.lock().store, change, membership));
     }
 
     /// Records that a member has published its attributes.

@@ -3,6 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message as _;
 use proto::etcdserverpb::Request;
+use proto::raftpb;
 use vfs::sim::SimDisk;
 use wal::Batch;
 

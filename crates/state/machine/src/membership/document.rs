@@ -20,11 +20,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use backend::View;
 use backend::schema::to_go_json;
 use ids::MemberId;
+use proto::raftpb::ConfChange;
 use serde::{Deserialize, Serialize};
 use v2store::{CLUSTER, Expiry, NodeView, Store};
 
+use super::changes::{Change, ConfChangeRules, PeerChange};
+use super::recorded::RecordedMembership;
 use super::{Member, Membership};
 use crate::{OpenError, Version};
 
@@ -91,6 +95,44 @@ fn add_all(store: &mut Store, membership: &Membership) -> Result<(), v2store::Er
         }
     }
     membership.removed().try_for_each(|id| add_removed(store, id))
+}
+
+/// Replays a conf change on the v2 store alone. A refused change does not advance the store's index, which later requests may have as a
+/// condition. `applied_to` is the database, if it has the effects of this entry.
+///
+/// # Errors
+/// The change, the members in the store or the database cannot be read.
+pub fn replay_conf_change(
+    store: &mut Store,
+    change: &ConfChange,
+    applied_to: Option<&View>,
+) -> Result<(), OpenError> {
+    // The limit on learners was a flag, so only the database tells whether it refused one.
+    let rows = applied_to.map(RecordedMembership::load).transpose()?;
+    let had_room = rows.is_none_or(|rows| rows.was_added(change.node_id));
+    let rules = ConfChangeRules::New { learners_max: if had_room { usize::MAX } else { 0 } };
+
+    let mut membership = membership_of(store)?;
+    let change = Change::decode(change).map_err(OpenError::Document)?;
+    if membership.validate(&change, &rules).is_err() {
+        return Ok(());
+    }
+    let change = membership.change(change, &rules, None);
+    change_member(store, &change, &membership)
+        .map_err(|error| OpenError::Document(error.to_string()))
+}
+
+/// Records that a member was added, changed or removed, which the membership already shows.
+pub(crate) fn change_member(
+    store: &mut Store,
+    change: &PeerChange,
+    membership: &Membership,
+) -> Result<(), v2store::Error> {
+    match change {
+        PeerChange::Add { id, .. } => add_member(store, membership, *id),
+        PeerChange::Update { id, .. } => update_member(store, membership, *id),
+        PeerChange::Remove { id } => remove_member(store, *id),
+    }
 }
 
 /// Adds a new member.
