@@ -181,7 +181,10 @@ impl Host for TransportHost {
     }
 
     fn make_room(&self, bytes: u64) -> std::io::Result<()> {
+        // The error says what this piece lacks, but the size of the whole snapshot is unknown.
+        let text = "not enough disk space for a copy of the database: it needs the leader's DB SIZE in `etcdctl endpoint status`";
         super::pacer::wait_for_room(&self.volumes, bytes)
+            .map_err(|error| std::io::Error::new(error.kind(), text))
     }
 
     fn no_space_for_snapshot(&self, index: raft::LogIndex) {
