@@ -14,6 +14,7 @@
 //! The stage proposes the alarm itself. It also watches the free space (`disk_space`), and knows the alarms that were raised for that
 //! (`space_alarms`). A damaged database is replaced (`repair`).
 
+mod commit_timer;
 mod disk_space;
 mod due;
 mod install;
@@ -107,8 +108,8 @@ pub enum Order<W> {
 pub struct Policy {
     /// Longest time that a change waits for a commit.
     pub commit_interval: Duration,
-    /// The same once many changes wait. At most `commit_interval`.
-    pub busy_commit_interval: Duration,
+    /// The same after a quiet period, or once many changes wait. At most `commit_interval`.
+    pub short_commit_interval: Duration,
     /// Most operations that wait for a commit.
     pub commit_ops: u64,
     /// Most bytes that wait for a commit, while none runs. etcd has no such limit; it has no writes either while it commits.
@@ -198,6 +199,7 @@ pub struct ApplyStage<W> {
     leader_term: Option<Term>,
     /// When the oldest operation that waits for a commit was made.
     pending_since: Option<Duration>,
+    commit_timer: commit_timer::CommitTimer,
     /// Work that waits for the next commit.
     after_commit: Vec<AfterCommit<W>>,
     /// Members that are to be sent the state of the next commit.
@@ -246,6 +248,10 @@ impl<W> ApplyStage<W> {
             download: None,
             machine,
             disk_space: DiskSpace::new(volumes, alarms, wal.unreleased_bytes()),
+            commit_timer: commit_timer::CommitTimer::new(
+                policy.short_commit_interval,
+                policy.commit_interval,
+            ),
             policy,
             orders: VecDeque::new(),
             waiting_orders: 0,

@@ -50,7 +50,7 @@ expand::settings! {
         flag("memory-limit", Text, "auto",
             "Memory limit that sizes the member's buffers, such as 512MiB (auto: the cgroup's limit, else the machine's memory).")
             .retcd_only().takes_number().per_member();
-        flag("backend-batch-interval", Kind::Duration, "0", "Maximum time between two backend commits (0: 1s, and 100ms under heavy load).").may_differ();
+        flag("backend-batch-interval", Kind::Duration, "0", "Maximum time between two backend commits (0: 100ms, and 1s under steady light load).").may_differ();
         flag("backend-batch-limit", Signed, "0", "Maximum number of operations in one backend commit (0: 10000).").may_differ();
         flag("backend-bbolt-freelist-type", Text, "map", "Type of bbolt's freelist; retcd has only one.").ignored();
         flag("max-txn-ops", Unsigned(64), "128", "Maximum number of operations in one transaction.") => max_txn_ops: u32;

@@ -244,7 +244,7 @@ impl Solo {
         let policy = Policy {
             // A commit is always due, because the caller decides when it runs.
             commit_interval: Duration::ZERO,
-            busy_commit_interval: Duration::ZERO,
+            short_commit_interval: Duration::ZERO,
             commit_ops: u64::MAX,
             commit_bytes: u64::MAX,
             backlog_bytes: settings.backlog_bytes,

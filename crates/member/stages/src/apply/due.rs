@@ -10,10 +10,6 @@ use crate::commit::{AfterCommit, Job};
 use crate::defrag::Cancellation;
 use crate::{Environment, compaction};
 
-/// Size of the pending changes from which a longer wait saves little. Each commit costs two syncs and rewrites a path of each tree, but
-/// a large one delays the syncs of the WAL.
-const BUSY_BYTES: u64 = 512 << 10;
-
 impl<W> ApplyStage<W> {
     /// Does the work that is due. Call this when no order is left. After [`super::Order::Stop`], nothing is due any more.
     ///
@@ -60,10 +56,7 @@ impl<W> ApplyStage<W> {
     /// Returns when the pending changes have waited long enough, if there are any.
     fn commit_deadline(&mut self) -> Option<Duration> {
         let since = self.pending_since?;
-        let is_busy = self.machine.writer().pending_bytes() >= BUSY_BYTES;
-        let interval =
-            if is_busy { self.policy.busy_commit_interval } else { self.policy.commit_interval };
-        Some(since + interval)
+        Some(self.commit_timer.deadline(since, self.machine.writer().pending_bytes()))
     }
 
     /// Updates the storage version to the cluster version, if that is possible now.
@@ -204,6 +197,7 @@ impl<W> ApplyStage<W> {
         };
         self.pending_since = None;
         self.is_commit_wanted = false;
+        self.commit_timer.commit_taken(env.now());
         self.defrag.commit_taken(bytes);
         self.compactions.commit_taken();
         let mut then = Vec::new();

@@ -413,7 +413,7 @@ fn new_node_loop(
     };
     let policy = Policy {
         commit_interval: config.backend_batch_interval,
-        busy_commit_interval: busy_commit_interval(config.backend_batch_interval),
+        short_commit_interval: short_commit_interval(config.backend_batch_interval),
         commit_ops: config.backend_batch_limit as u64,
         commit_bytes: limits.commit_bytes,
         // Writes are held back first. Those that are under way by then still fit, so that reads and leases go on.
@@ -495,7 +495,7 @@ fn founded_alone(config: &Config, membership: &machine::Membership) -> bool {
         && membership.members().len() <= 1
 }
 
-/// With the default `--backend-batch-interval`, a busy member commits as often as etcd. Another value applies at any load.
-fn busy_commit_interval(interval: Duration) -> Duration {
+/// With the default `--backend-batch-interval`, a quiet or busy member commits as soon as etcd. Another value applies at any load.
+fn short_commit_interval(interval: Duration) -> Duration {
     if interval == ::config::BACKEND_BATCH_INTERVAL { Duration::from_millis(100) } else { interval }
 }

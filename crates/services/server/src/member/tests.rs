@@ -506,12 +506,15 @@ async fn quota_limits_puts_during_a_defragmentation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn small_writes_share_one_commit_a_second() {
+async fn steady_small_writes_share_one_commit_a_second() {
     let _watchdog = testenv::watchdog();
     let (dir, disk) = (tempfile::tempdir().unwrap(), FaultyDisk::new());
     let (member, routes) = unconnected::start_on_disk(unconnected::config(dir.path()), &disk).await;
     let committed = || member.server.metrics.committing.commit.count();
-    member.server.raft.commit().await.unwrap();
+    // These use up the burst that a quiet member allows.
+    for _ in 0..40 {
+        member.server.raft.commit().await.unwrap();
+    }
     let (begun, before) = (std::time::Instant::now(), committed());
     while committed() < before + 3 {
         put(&routes, "key").await.unwrap();

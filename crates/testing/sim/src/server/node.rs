@@ -255,7 +255,7 @@ impl Node {
         let keeps_log = env.swarm.damaged_members > 1;
         let policy = Policy {
             commit_interval: Duration::from_micros(flags.commit_interval_us),
-            busy_commit_interval: Duration::from_micros(flags.commit_interval_us / 10),
+            short_commit_interval: Duration::from_micros(flags.commit_interval_us / 10),
             commit_ops: WITHOUT_LIMIT,
             commit_bytes: WITHOUT_LIMIT,
             backlog_bytes: env.swarm.backlog_bytes,
