@@ -422,3 +422,28 @@ fn check_advises_a_restore_only_after_the_remedies_that_keep_all_writes() {
         }
     }
 }
+
+#[test]
+fn first_start_that_stopped_before_its_first_write_bootstraps_again() {
+    let founding = founding();
+    let found = |name: &str| {
+        let members = founding.members.iter().map(|m| (m.name.clone(), m.peer_urls.clone()));
+        Beginning::Found(FoundingOptions {
+            name: name.to_owned(),
+            members: members.collect(),
+            cluster_token: "token".to_owned(),
+        })
+    };
+    let disk = SimDisk::new();
+    let is_new = |beginning| {
+        let member = open(dirs(&disk), &Options { beginning, ..options(false) }).unwrap();
+        matches!(member.origin, Origin::New)
+    };
+    assert!(is_new(found("a")));
+    assert!(is_new(found("a")), "the WAL exists, and has no entry");
+    assert!(!is_new(found("b")), "the flags describe another member");
+    let member_id = MemberId(founding.member("a").unwrap().id);
+    assert!(!is_new(Beginning::Join { cluster_id: founding.cluster_id, member_id }));
+    write(&disk, &entries(3), 3);
+    assert!(!is_new(found("a")));
+}

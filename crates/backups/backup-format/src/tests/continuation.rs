@@ -136,3 +136,23 @@ fn hole_is_damage_until_a_continuation_has_all_entries_after_it() {
         assert_eq!(has_all, problems == 0);
     }
 }
+
+#[test]
+fn deleting_a_chain_deletes_only_the_chains_that_continue_it() {
+    let (mut whole, [full, second, third]) = continued_twice();
+    let new = whole.chain(1, point(70, 70, 60), 1);
+    let newest = whole.continuation((new, 1), point(85, 85, 75), 1);
+    for (deleted, left) in [
+        (full, vec![new, newest]),
+        (second, vec![full, new, newest]),
+        (third, vec![full, second, new, newest]),
+        (new, vec![full, second, third]),
+    ] {
+        let mut archive = whole.clone();
+        for name in whole.catalog().deletion(deleted, Part::Whole).unwrap().names {
+            archive.remove(name);
+        }
+        assert_eq!(archive.ids(), left);
+        assert_eq!(archive.catalog().problems, []);
+    }
+}

@@ -229,3 +229,29 @@ fn newer_backup_is_the_alternative_to_a_damaged_log() {
     assert_eq!(catalog.alternative(damaged, Target::Latest), Some((point(40, 40, 30), newer)));
     assert_eq!(catalog.alternative(damaged, Target::Revision(39)), None);
 }
+
+#[test]
+fn equal_backups_cover_at_most_32_days() {
+    for (seconds, is_covered) in [(32 * 24 * HOUR, true), (32 * 24 * HOUR + 1, false)] {
+        let mut archive = Archive::default();
+        archive.chain(1, point(10, 10, 0), 0);
+        archive.chain(1, point(12, 10, seconds), 0);
+        let catalog = archive.list(Scope::All, at(seconds + HOUR)).0;
+        assert_eq!(catalog.plan(Target::Time(at(HOUR)), None).is_ok(), is_covered, "{seconds}");
+    }
+}
+
+#[test]
+fn lost_backup_with_a_higher_revision_is_not_skipped_although_its_date_is_earlier() {
+    for (revision, is_later) in [(39, false), (40, false), (41, true)] {
+        let mut archive = Archive::default();
+        let intact = archive.chain(1, point(10, 10, 10), 3);
+        let lost = archive.chain(1, point(revision, revision.cast_signed(), 20), 0);
+        archive.remove(Name::Snapshot(lost, Encoding::Plain));
+        if is_later {
+            assert_eq!(last_restorable(&archive, Target::Latest), Some(40));
+        } else {
+            assert_eq!(replay(&archive, Target::Latest), Ok((intact, 40)));
+        }
+    }
+}

@@ -627,3 +627,29 @@ fn only_the_leader_repairs_and_one_member_at_a_time() {
         group.requested_snapshots.iter().map(|sent| (sent.from.0, sent.to.0)).collect();
     assert_eq!(sent, [(LEADER, 2)]);
 }
+
+#[test]
+fn eviction_at_the_memory_limit_removes_only_a_quarter() {
+    let mut group = Group::new();
+    let limits =
+        crate::Limits { spare_bytes: 390_000, needed_bytes: 400_000, ..crate::Limits::DEFAULT };
+    group.members.get_mut(&LEADER).unwrap().set_limits(limits);
+    group.stalled.insert(3, VecDeque::new());
+    (0..40).for_each(|_| group.put(Bytes::from(vec![1; 10_000])));
+    let kept = group.leader().log_bytes();
+    assert!((280_000..320_000).contains(&kept), "{kept}");
+}
+
+/// Only then does a leader with a stalled disk step down: another member is known to do better.
+#[test]
+fn leader_is_behind_the_quorum_only_if_the_others_commit_without_it() {
+    for (stalled, is_behind) in
+        [(&[][..], false), (&[3], false), (&[LEADER], true), (&[LEADER, 3], false)]
+    {
+        let mut group = Group::new();
+        group.stalled.extend(stalled.iter().map(|id| (*id, VecDeque::new())));
+        group.put(Bytes::from_static(b"entry"));
+        assert_eq!(group.leader().is_behind_quorum(), is_behind, "{stalled:?}");
+        assert!(!group.members[&2].is_behind_quorum());
+    }
+}

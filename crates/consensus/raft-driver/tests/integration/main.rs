@@ -3,4 +3,5 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod first_leader;
+mod forwarding;
 mod local_reads;

@@ -447,3 +447,25 @@ fn only_a_granted_vote_that_comes_late_extends_the_next_election() {
         assert_eq!(core.election_timeout == timeout, reject);
     }
 }
+
+#[test]
+fn follower_forwards_a_leadership_transfer_only_if_it_knows_a_leader() {
+    let mut core = Core::new(config(1), storage()).unwrap();
+    core.transfer_leader(NodeId(3));
+    assert_eq!(core.ready().messages, []);
+
+    let body = Body::Heartbeat { commit: LogIndex(6), context: Default::default(), fences: false };
+    core.step(Message { from: NodeId(2), to: NodeId(1), term: Term(1), body }).unwrap();
+    core.transfer_leader(NodeId(3));
+    let sent = core.ready().messages.pop().unwrap();
+    assert_eq!((sent.from, sent.to, sent.body), (NodeId(3), NodeId(2), Body::TransferLeader));
+}
+
+/// A recorded seed must repeat its simulation, and different seeds must start the sequence numbers of proposals far apart.
+#[test]
+fn random_numbers_are_those_of_splitmix64() {
+    let mut rng = SplitMix64::new(0);
+    for expected in [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4, 0x06c4_5d18_8009_454f] {
+        assert_eq!(rng.next_u64(), expected);
+    }
+}

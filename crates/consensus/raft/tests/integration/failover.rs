@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use raft::{Config, Core, MemoryStorage, Message, NodeId, Peer, SplitMix64, Term, codec};
+use raft::{Body, Config, Core, MemoryStorage, Message, NodeId, Peer, SplitMix64, Term, codec};
 
 const TICK_MS: u64 = 100;
 const LINK_MS: u64 = 2;
@@ -187,4 +187,24 @@ fn member_with_a_stalled_disk_leaves_the_early_election_to_another() {
         group.run(4 * TICK_MS);
         assert_eq!(group.view(), (Term(3), NodeId(2)), "seed {seed}");
     }
+}
+
+/// If it asked at once, it would compete with a leader that is alive, or with the candidate that has its pre-vote.
+#[test]
+fn member_waits_before_it_asks_for_pre_votes_and_again_after_it_has_granted_one() {
+    let mut group = Group::new(3, 1, true);
+    group.refuse(2..=3);
+    let request_after = |core: &mut Core<MemoryStorage>, silent_ticks: u32| {
+        for _ in 0..silent_ticks {
+            core.tick();
+            assert_eq!(settle(core), []);
+        }
+        core.tick();
+        settle(core).pop().unwrap()
+    };
+    request_after(group.member(2), 1);
+    let request = request_after(group.member(3), 1);
+    group.member(2).step(request).unwrap();
+    assert_eq!(settle(group.member(2))[0].body, Body::PreVoteResponse { reject: false });
+    request_after(group.member(2), 2);
 }

@@ -344,3 +344,20 @@ fn pre_vote_of_a_deferred_follower_does_not_disturb_a_live_leader() {
     let messages = group.cores[current].ready().messages;
     assert!(!messages.iter().any(|message| matches!(message.body, Body::PreVote(_))));
 }
+
+/// A leader that has to step down chooses its successor by this.
+#[test]
+fn deferred_follower_is_told_apart_from_one_that_lags() {
+    let (mut group, _, deferred) = Group::with_a_deferred_follower();
+    let is_only_deferred = |group: &Group| {
+        let mut members = group.cores[LEADER].progress();
+        members.any(|(member, progress)| member == id(deferred) && progress.lacks_only_deferred())
+    };
+    assert!(is_only_deferred(&group));
+    group.hung.insert(deferred);
+    group.wait(INTERVAL);
+    for _ in 0..10 {
+        group.put(LEADER);
+        assert!(!is_only_deferred(&group));
+    }
+}

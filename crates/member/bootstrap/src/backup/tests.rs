@@ -143,3 +143,12 @@ fn check_data_reports_v2_requests_in_the_wal_as_v2_data() {
 fn newest(snap: &Arc<dyn vfs::Dir>) -> String {
     wal::snap::names(snap).unwrap().remove(0)
 }
+
+#[test]
+fn backup_has_only_the_placeholder_member_of_etcd() {
+    let copy = copy_of(&stopped_member(true), true);
+    let rows = members::all(&backend::open_view(&copy.snap, backend::DB_FILE).unwrap()).unwrap();
+    let [member] = &rows[..] else { panic!("{rows:?}") };
+    assert_eq!((member.id, member.name.as_str()), (7, "etcdctl-v2-backup"));
+    assert_eq!(member.peer_urls, ["http://use-flag--force-new-cluster:2080"]);
+}

@@ -558,3 +558,47 @@ fn replay_is_refused_if_a_damaged_member_got_other_results() {
     dirs(&old.disk).snap.remove("db").unwrap();
     assert_eq!(recover(&[&old]).1, values_of(&entries));
 }
+
+#[test]
+fn wal_that_lost_acknowledged_entries_proves_nothing_until_it_has_them_again() {
+    let entries = log(&[(2, 10)]);
+    for (acknowledged, loss) in [(9, Loss::None), (10, Loss::None), (11, Loss::Possible)] {
+        let [a, b] = ["a", "b"].map(|name| Old::new(name, &entries, 10, 6));
+        wal::lost::record(&a.disk.dir().subdir("wal").unwrap(), acknowledged).unwrap();
+        assert_eq!(recover(&[&a, &b]).0.loss, loss, "{acknowledged}");
+    }
+}
+
+#[test]
+fn hard_state_that_raft_cannot_have_written_is_damage() {
+    let entries = log(&[(2, 10)]);
+    for (term, commit) in [(1, 10), (2, u64::MAX)] {
+        let old = Old::with_database("a", &entries[..6]);
+        let mut wal = old.create_wal();
+        append(&mut wal, &entries, 9);
+        let hard_state = Some(raftpb::HardState { term, vote: 0, commit });
+        wal.append(&Batch { entries: &[], hard_state }).unwrap();
+        wal.close().unwrap();
+        assert_eq!(
+            survey(&[&old]).unwrap().contents()[0].problems,
+            ["the WAL is damaged: an invalid hard state follows entry 9"]
+        );
+        assert_eq!(recover(&[&old]).1, values_of(&entries));
+    }
+}
+
+/// The commit index that follows the snapshot says nothing about the replaced entries with the same indexes.
+#[test]
+fn snapshot_at_the_end_of_a_wal_does_not_commit_the_entries_that_it_replaced() {
+    let entries = log(&[(2, 8), (3, 20)]);
+    let follower = Old::with_database("b", &entries);
+    let mut wal = follower.create_wal();
+    append(&mut wal, &log(&[(2, 30)]), 8);
+    let conf_state = Some(raftpb::ConfState::default());
+    wal.save_snapshot(&walpb::Snapshot { index: 20, term: 3, conf_state }).unwrap();
+    let hard_state = Some(raftpb::HardState { term: 3, vote: 0, commit: 20 });
+    wal.append(&Batch { entries: &[], hard_state }).unwrap();
+    wal.close().unwrap();
+    let (recovery, values) = recover(&[&Old::new("a", &entries, 20, 6), &follower]);
+    assert_eq!((values, recovery.loss), (values_of(&entries), Loss::None));
+}

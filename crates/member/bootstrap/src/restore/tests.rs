@@ -287,3 +287,33 @@ fn snapshot_restore_replaces_an_unfinished_one_but_no_files() {
     assert_eq!(error.to_string(), "data-dir \"/sim/data\" not empty or could not be read");
     start(&disk, false).unwrap();
 }
+
+#[test]
+fn snapshot_restore_accepts_the_path_to_an_empty_wal_directory_and_nothing_else() {
+    for (paths, is_accepted) in [
+        (&["disk/wal"][..], true),
+        (&["lost+found/file", "disk/wal/lost+found"], true),
+        (&["file"], false),
+        (&["member"], false),
+        (&["disk/file"], false),
+        (&["disk/wal/file"], false),
+        (&["disk/wal", "disk/other"], false),
+    ] {
+        let target = target(&SimDisk::new(), false);
+        for path in paths {
+            let mut dir = Arc::clone(&target.data);
+            for name in path.split('/') {
+                match name {
+                    "file" => drop(dir.open(name, OpenMode::Create).unwrap()),
+                    _ => dir = dir.create_subdir(name).unwrap(),
+                }
+            }
+        }
+        let expected = match is_accepted {
+            true => None,
+            false => Some("data-dir \"/sim/data\" not empty or could not be read"),
+        };
+        let error = restore(&*file(&backup()), &target, &options("a", &["a"])).err();
+        assert_eq!(error.map(|error| error.to_string()).as_deref(), expected, "{paths:?}");
+    }
+}

@@ -26,10 +26,24 @@ fn expiring(path: &str, seconds: i64, dir: bool) -> Request {
 
 /// Makes the directories of a stopped member with these v2 requests at the end of its log, as etcd 3.5 writes them.
 fn stopped_member(requests: &[Request]) -> SimDisk {
+    stopped_member_after(None, requests)
+}
+
+/// Like [`stopped_member`], with a membership change before the requests.
+fn stopped_member_after(change: Option<raftpb::ConfChange>, requests: &[Request]) -> SimDisk {
     let disk = SimDisk::new();
     write_log(&disk, "a", 8, 8);
     let mut member = run_until_leader(crate::open(dirs(&disk), &options(true)).unwrap());
     member.machine.writer().take_commit().unwrap().run().unwrap();
+    if let Some(change) = change {
+        let entry = raftpb::Entry {
+            r#type: raftpb::EntryType::EntryConfChange.into(),
+            term: 9,
+            index: member.wal.last_index() + 1,
+            data: Some(change.encode_to_vec().into()),
+        };
+        member.wal.append(&Batch { entries: &[entry], hard_state: None }).unwrap();
+    }
     let first = member.wal.last_index() + 1;
     let entries: Vec<raftpb::Entry> = (first..)
         .zip(requests)
@@ -100,4 +114,23 @@ fn v2_keys_of_a_stopped_member_are_in_the_backup() {
     let found = V2Keys { keys: vec![entry], ..V2Keys::default() };
     let refused = save_with_v2_keys(&dirs(&disk), &found, None, NOW).unwrap_err();
     assert_eq!(refused.to_string(), "v3 already has 1 of the keys: k");
+}
+
+#[test]
+fn compare_and_swap_by_index_counts_only_the_accepted_membership_changes() {
+    let add = |url: &str| {
+        let member =
+            machine::Member { id: 9, peer_urls: vec![url.to_owned()], ..Default::default() };
+        let context = machine::ConfChangeContext { member, is_promote: false }.encode();
+        raftpb::ConfChange { node_id: 9, context: Some(context.into()), ..Default::default() }
+    };
+    // Before, three additions have taken one index each, and two removals two each. Member a has the last URL already.
+    for (url, index) in [(None, 8), (Some("http://new:2380"), 9), (Some("http://a:2380"), 8)] {
+        for prev_index in [8, 9] {
+            let swap = Request { prev_index, ..request("PUT", "/1/a", "new") };
+            let disk = stopped_member_after(url.map(add), &[request("PUT", "/1/a", "old"), swap]);
+            let found = read_v2_keys(&dirs(&disk), NOW).unwrap();
+            assert_eq!(found.keys[0].value == "new", prev_index == index, "{url:?} {prev_index}");
+        }
+    }
 }

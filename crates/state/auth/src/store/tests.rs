@@ -544,3 +544,48 @@ fn cve_2026_73499_permission_for_a_key_does_not_cover_an_open_range() {
     assert_eq!(state.check_read(caller, b"k", b"\0"), Err(Error::PermissionDenied));
     assert_eq!(state.check_write(caller, b"k", b"\0"), Err(Error::PermissionDenied));
 }
+
+#[test]
+fn only_root_lists_users_and_roles_and_gets_them_sorted() {
+    let mut world = World::guarded();
+    world.user_with("zoe", &[]);
+    world.user_with("ann", &[]);
+    let users = Answer::Users(["ann", "root", "zoe"].map(String::from).into());
+    let roles = Answer::Roles(["ann", "zoe"].map(String::from).into());
+    for (op, expected) in [
+        (Op::AuthUserList(Default::default()), users),
+        (Op::AuthRoleList(Default::default()), roles),
+    ] {
+        assert_eq!(world.apply_as(world.caller("ann"), &op).outcome, Err(Error::PermissionDenied));
+        assert_eq!(world.ok(op), expected);
+    }
+}
+
+#[test]
+fn listing_a_lease_needs_read_and_revoking_it_write_permission_for_all_its_keys() {
+    let leased =
+        |_, from: &[u8]| [&b"a"[..], b"c"].into_iter().find(|key| *key >= from).map(Arc::from);
+    let expected = |is_allowed| if is_allowed { Ok(()) } else { Err(Error::PermissionDenied) };
+    for (kind, end, may_list, may_revoke) in [
+        (Type::Readwrite, "d", true, true),
+        (Type::Read, "d", true, false),
+        (Type::Write, "d", false, true),
+        (Type::Readwrite, "c", false, false),
+    ] {
+        let mut world = World::guarded();
+        world.user_with("ann", &[(kind, "a", end)]);
+        let snapshot = world.store.snapshot();
+        let caller = world.caller("ann");
+        assert_eq!(snapshot.check_lease_reads(caller, 1, &leased), expected(may_list));
+        assert_eq!(snapshot.check_lease_writes(caller, 1, &leased), expected(may_revoke));
+    }
+}
+
+#[test]
+fn debug_output_has_no_password_hash() {
+    let world = World::guarded();
+    let snapshot = world.store.snapshot();
+    let account = format!("{:?}", snapshot.account("root").unwrap());
+    assert_eq!(account, r#"Account { name: b"root", roles: ["root"], .. }"#);
+    assert_eq!(format!("{:?}", snapshot.login("root").unwrap()), "Login { revision: 3, .. }");
+}

@@ -802,3 +802,40 @@ fn next_segment_never_takes_the_last_free_space() {
         assert_eq!(log.preallocator().run().is_ok(), fits);
     }
 }
+
+#[test]
+fn unreleased_bytes_are_those_of_the_full_segments_that_a_purge_must_keep() {
+    let disk = SimDisk::new();
+    let mut log = create(&disk);
+    append(&mut log, 1..=40);
+    for index in [0, 20, 41] {
+        log.release_to(index);
+        wal::purge(&disk.dir(), "wal", 1).unwrap();
+        let full = segments(&disk.dir()).len() as u64 - 1;
+        assert_eq!(log.unreleased_bytes(), full * SMALL.segment_bytes, "{index}");
+    }
+}
+
+#[test]
+fn wal_reads_many_records_with_few_calls() {
+    let disk = SimDisk::new();
+    let options = Options { segment_bytes: 1 << 20 };
+    append(&mut Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap(), 1..=500);
+    disk.inject(Fault { times: u64::MAX, ..Fault::once(FaultKind::Read, 50) });
+    assert_eq!(open(&disk).unwrap().1.entries.len(), 500);
+}
+
+/// The first sync of a block that was only preallocated costs another disk write.
+#[test]
+fn small_appends_write_zeros_ahead_and_keep_all_records() {
+    let disk = SimDisk::new();
+    let options = Options { segment_bytes: 1 << 20 };
+    let mut log = Wal::create(&disk.dir(), "wal", METADATA, &options).unwrap();
+    let dir = disk.dir().subdir("wal").unwrap();
+    let name = segments(&disk.dir()).remove(0);
+    dir.open(&name, OpenMode::ReadWrite).unwrap().write_at(&[0xff], 50_000).unwrap();
+    append(&mut log, 1..=40);
+    assert_eq!(read_file(&dir, &name)[50_000], 0);
+    disk.crash(&mut LoseAll);
+    assert_eq!(open(&disk).unwrap().1.entries.len(), 40);
+}

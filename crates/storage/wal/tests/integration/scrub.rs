@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use vfs::sim::SimDisk;
+use vfs::sim::{Fault, FaultKind, KeepAll, SimDisk};
 use vfs::{Dir, OpenMode};
 use wal::{Batch, Error, Options, Scrubber, Wal};
 
@@ -104,5 +104,27 @@ fn only_damage_in_the_newest_snapshot_file_is_a_finding() {
         wal::snap::check_newest(&disk.dir()).unwrap();
         disk.flip_bit(&wal::snap::file_name(1, index), 9).unwrap();
         wal::snap::check_newest(&disk.dir()).unwrap_err();
+    }
+}
+
+#[test]
+fn bad_sector_is_damage_and_another_read_error_is_not() {
+    for is_bad_sector in [true, false] {
+        let disk = SimDisk::new();
+        let options = Options { segment_bytes: 1 << 20 };
+        let mut wal = Wal::create(&disk.dir(), "wal", "metadata".into(), &options).unwrap();
+        let scrubber = wal.scrubber();
+        // These need more than one read.
+        append(&mut wal, 300);
+        let mut scrub = scrubber.begin();
+        scrub.step(500).unwrap();
+        if is_bad_sector {
+            disk.inject(Fault::once(FaultKind::Read, 0));
+        } else {
+            // This makes the open file's handle invalid.
+            disk.crash(&mut KeepAll);
+        }
+        let error = scrub.step(u64::MAX).unwrap_err();
+        assert_eq!(matches!(error, Error::Corrupt { .. }), is_bad_sector, "{error}");
     }
 }
