@@ -133,6 +133,10 @@ impl Live {
             Order::Leadership(None) if env.plant == PlantedBug::DeposedLeaderRevokes => {
                 return Ok(());
             }
+            // The lessor would otherwise keep its old term, and expire no lease in the new one.
+            Order::Leadership(Some(_)) if env.plant == PlantedBug::DeposedLeaderRevokes => {
+                self.apply_in.push_back(Order::Leadership(None));
+            }
             Order::Apply(batch) if env.plant == PlantedBug::DivergentApply && self.id() == 1 => {
                 for committed in &mut batch.entries {
                     if env.disk.percent(2) {
