@@ -47,6 +47,10 @@ install_test_programs() {
     conda_install weed seaweedfs
 }
 
+install_arm64_tools() {
+    apt_install gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user rpm rpm2cpio cpio skopeo
+}
+
 install_kubernetes() {
     local missing=()
     installed containerd || missing+=(containerd)

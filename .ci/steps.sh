@@ -8,9 +8,9 @@ step_format() {
 
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
-    shellcheck --external-sources --check-sourced .ci/{run,long,container,packages,push,self-test} tests/{benchmarks,embedding}/run \
+    shellcheck --external-sources --check-sourced .ci/{run,long,shipped,container,packages,push,self-test} tests/{benchmarks,embedding}/run \
         tests/upgrade/{build,run} tests/conformance/prepare crates/testing/testkit/tests/fixtures/released/{add,interface} \
-        tests/kubernetes/{cluster,add-volumes,scripts/*,kubeadm/{run,node}} tests/manual/*.sh
+        tests/kubernetes/{cluster,add-volumes,scripts/*,kubeadm/{run,node}} tests/manual/*.sh tests/arm64/emulate
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
@@ -166,11 +166,6 @@ step_differential_v2() {
 step_exchange() {
     "$bin/testkit" differential --operations $((2000 / scale)) --seed "$seed" --phases 7 --swap --stop mixed \
         --flag=--snapshot-count=100 --folder "$tmpfs"
-}
-
-# etcdctl and etcdutl of the archives for 3.6 and 3.7, compared with the real ones.
-step_tool_versions() {
-    tests/tools/run "$bin" "$CARGO_TARGET_DIR/embed-etcd"
 }
 
 # Real etcd writes intact, crashed and damaged data directories and snapshots, and retcd reads them as etcd does.

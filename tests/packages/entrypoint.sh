@@ -11,7 +11,7 @@ enter_cluster() {
     pids=()
 }
 
-# start_member N [VARIABLE=VALUE...]
+# start_member N [VARIABLE=VALUE...] [WRAPPER...]
 start_member() {
     local host=127.0.0.$1
     env ETCD_NAME="m$1" ETCD_DATA_DIR="m$1" ETCD_HEARTBEAT_INTERVAL=30 ETCD_ELECTION_TIMEOUT=300 ETCD_BCRYPT_COST=4 \
