@@ -34,10 +34,10 @@ const FEATURE_FLAGS: [&str; 3] = [
 /// The rows at a fixed rate, which run a second time with [`LOW_RATE_WEIGHT`].
 const LOW_RATE_ROWS: &str =
     "--rows=put-rate-1000,put-rate-500-2048B,watch-many-10000-rate-500,lease-keepalive-rate-300";
-/// The model of a Kubernetes cluster, which is what most members serve. It runs long enough to be about half of the low-rate run.
+/// The model of a Kubernetes cluster, which is what most members serve. It runs longer, to weigh more than the other rows.
 const KUBERNETES_RUN: [&str; 2] = ["--rows=kubernetes-100", "--seconds=30"];
-/// Code layout matters most at a low rate, where each request finds cold caches. The other runs execute about 30 times as much
-/// code, so this weight gives the low-rate run three quarters of the profile.
+/// Code layout matters most at a low rate, where each request finds cold caches. The other runs execute about 20 times as much
+/// code, so this weight gives the low-rate run four fifths of the profile.
 const LOW_RATE_WEIGHT: u32 = 90;
 /// Flags that save cache misses and mispredicted branches in code that runs after a sleep. The instrumented build lacks them, so
 /// they must not change the control flow that a profile refers to. `-Cjump-tables=no` would.
