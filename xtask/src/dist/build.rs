@@ -11,6 +11,9 @@ use super::tools;
 /// so: name lookups, users and groups. The programs use `dial` for names, and need no others. The entrypoint's one lookup uses
 /// glibc, which has DNS built in since 2.34.
 const STATIC: &str = "-Ctarget-feature=+crt-static";
+/// The crate `getrandom` otherwise looks for glibc's function with `dlsym`, which finds nothing in a static binary. It then needs
+/// `/dev/urandom`, and a member would abort in a root without that file.
+const GETRANDOM: &str = r#"--cfg=getrandom_backend="linux_getrandom""#;
 /// rustc links no static PIE for arm64, and position-independent code can need more GOT entries than the static glibc can address.
 const NO_PIC: &str = "-Crelocation-model=static";
 
@@ -34,7 +37,7 @@ impl Build<'_> {
         command.current_dir(root);
         command.args(["build", "--locked", "--profile", "dist", "--target", target]);
         command.arg("--target-dir").arg(&self.output);
-        let mut flags = vec![STATIC];
+        let mut flags = vec![STATIC, GETRANDOM];
         flags.extend(target.starts_with("aarch64").then_some(NO_PIC));
         flags.extend(self.flags.iter().map(String::as_str));
         // Lists of strings are written in TOML as in JSON.
