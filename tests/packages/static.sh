@@ -24,6 +24,8 @@ static_archives() {
 # Three members of the entrypoint, as the image's user and in the image's root. They find each other by name.
 static_image() {
     enter_cluster http
+    # The first layer, which is unpacked now, lacks the directories of the image's user.
+    jq -r '.[0].Layers[1:][]' manifest.json | xargs -n 1 tar --numeric-owner -xf
     [ -z "$(find . -name '*.so' -o -name '*.so.*')" ] || fail "the image has a shared library"
     # A container runtime adds these.
     mkdir -p proc dev
