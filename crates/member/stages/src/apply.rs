@@ -108,7 +108,7 @@ pub enum Order<W> {
 pub struct Policy {
     /// Longest time that a change waits for a commit.
     pub commit_interval: Duration,
-    /// The same after a quiet period, or once many changes wait. At most `commit_interval`.
+    /// Time that a change waits after a quiet period, or among many others. At most `commit_interval`.
     pub short_commit_interval: Duration,
     /// Most operations that wait for a commit.
     pub commit_ops: u64,
