@@ -336,6 +336,11 @@ impl Replica {
         self.core.set_byte_limits(limits.applying_bytes, limits.inflight_bytes());
     }
 
+    /// Says whether the WAL may lose an entry soon after it is applied. More entries then stay in memory.
+    pub fn set_wal_purged_early(&mut self, is_early: bool) {
+        self.retention.is_wal_purged_early = is_early;
+    }
+
     /// Turns thrifty replication on. See [`Core::set_batch_interval`].
     pub fn set_batch_interval(&mut self, interval: Duration) {
         self.core.set_batch_interval(interval);

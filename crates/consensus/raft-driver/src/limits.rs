@@ -56,9 +56,9 @@ impl Limits {
         shares.max(self.proposed_bytes.saturating_mul(16).min(Self::DEFAULT.proposed_bytes))
     }
 
-    /// Entries that stay in memory for a follower that is silent, for example during its restart.
-    pub(crate) fn absence_bytes(&self) -> u64 {
-        self.needed_bytes / 4
+    /// Replaces `spare_bytes` while the WAL is purged early.
+    pub(crate) fn spare_bytes_without_wal(&self) -> u64 {
+        self.spare_bytes.max(self.needed_bytes / 4)
     }
 
     /// Unacknowledged entries for one follower. Less than a follower accepts, so that one with a slow WAL ignores none, and

@@ -22,8 +22,8 @@
 //! entry is already compacted, and nothing for any follower when leadership ends.
 //!
 //! Memory is only a cache. Entries beyond its limits are evicted, and read from the WAL for a follower that needs them. The WAL keeps
-//! them as far as its disk allows ([`Retention::needed_after`]). On a tight volume that may be almost none, so memory also holds what a
-//! silent follower lacks, up to `Limits::absence_bytes`.
+//! them as far as its disk allows ([`Retention::needed_after`]). A WAL that is purged early may keep almost none, so memory then holds
+//! the last `Limits::spare_bytes_without_wal` instead. Every member does that, because any may lead when an absent follower returns.
 //!
 //! Invariants
 //! - entries that are not applied are never compacted or evicted;
@@ -51,6 +51,8 @@ pub(crate) struct Retention {
     compactable: LogIndex,
     /// Tick until which entries are kept for each follower, even if it is silent.
     kept_until: BTreeMap<NodeId, u64>,
+    /// Whether the WAL may lose an entry soon after it is applied.
+    pub(crate) is_wal_purged_early: bool,
 }
 
 /// Log entries to remove.
@@ -69,6 +71,7 @@ impl Retention {
             election_ticks: u64::from(election_ticks),
             compactable: LogIndex::ZERO,
             kept_until: BTreeMap::new(),
+            is_wal_purged_early: false,
         }
     }
 
@@ -106,20 +109,24 @@ impl Retention {
         core: &Core<MemoryStorage>,
         limits: &Limits,
     ) -> Option<LogCompaction> {
-        let spare_bytes = limits.spare_bytes;
+        let spare_bytes = if self.is_wal_purged_early {
+            limits.spare_bytes_without_wal()
+        } else {
+            limits.spare_bytes
+        };
         let storage = core.storage();
         let size_bytes = storage.size_bytes();
         if self.compactable < storage.first_index() && size_bytes <= spare_bytes {
             return None;
         }
         let applied = core.applied_index();
-        let not_needed = self.needed_after(core).map_or(applied, |index| index.min(applied));
-        let compact = self.compactable.min(not_needed);
+        let not_lacked = |first| self.lacked_after(core, first).fold(applied, LogIndex::min);
+        let compact = self.compactable.min(not_lacked(storage.first_index()));
         let mut evict = compact;
         // Remove a quarter at once, so that the log is not searched again with every new entry.
         if size_bytes > spare_bytes {
-            let not_lacked = self.evictable(core, limits);
-            evict = evict.max(storage.excess(limits.restart_bytes(), not_lacked));
+            let not_lacked = not_lacked(storage.first_in_memory());
+            evict = evict.max(storage.excess(spare_bytes / 4 * 3, not_lacked));
         }
         if size_bytes > limits.needed_bytes && storage.excess(limits.needed_bytes, applied) > evict
         {
@@ -131,19 +138,19 @@ impl Retention {
 
     /// Returns the entry after which the follower that is furthest behind needs the log, if entries are kept for any.
     pub(crate) fn needed_after(&self, core: &Core<MemoryStorage>) -> Option<LogIndex> {
-        lacked_after(core, core.storage().first_index(), |id, progress| {
-            self.keeps_entries_for(id, progress)
-        })
+        self.lacked_after(core, core.storage().first_index()).min()
     }
 
-    /// Returns the last applied entry that no follower should get from memory.
-    fn evictable(&self, core: &Core<MemoryStorage>, limits: &Limits) -> LogIndex {
-        let (storage, applied) = (core.storage(), core.applied_index());
-        let has_room_for_absence = storage.size_bytes() <= limits.absence_bytes();
-        let lacked_after = lacked_after(core, storage.first_in_memory(), |id, progress| {
-            has_room_for_absence || self.keeps_entries_for(id, progress)
-        });
-        lacked_after.map_or(applied, |index| index.min(applied))
+    /// Returns the last entry of each follower that entries are kept for, and that needs none before `first`.
+    fn lacked_after(
+        &self,
+        core: &Core<MemoryStorage>,
+        first: LogIndex,
+    ) -> impl Iterator<Item = LogIndex> {
+        core.progress()
+            .filter(move |&(id, progress)| id != core.id() && self.keeps_entries_for(id, progress))
+            .map(|(_, progress)| progress.replicates_after())
+            .filter(move |held| held.next() >= first)
     }
 
     /// Whether entries are kept for a follower: it has responded within an election timeout, or is getting the database.
@@ -152,19 +159,6 @@ impl Retention {
             || progress.recent_active
             || self.kept_until.get(&id).is_some_and(|&until| until > self.now)
     }
-}
-
-/// Returns the last entry of the follower that is furthest behind, among those that count and need no entry before `first`.
-fn lacked_after(
-    core: &Core<MemoryStorage>,
-    first: LogIndex,
-    counts: impl Fn(NodeId, &Progress) -> bool,
-) -> Option<LogIndex> {
-    core.progress()
-        .filter(|&(id, progress)| id != core.id() && counts(id, progress))
-        .map(|(_, progress)| progress.replicates_after())
-        .filter(|held| held.next() >= first)
-        .min()
 }
 
 #[cfg(test)]

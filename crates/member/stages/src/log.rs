@@ -96,6 +96,10 @@ impl LogWriter {
         }
     }
 
+    pub(crate) fn volumes(&self) -> &Volumes {
+        &self.purger.files.volumes
+    }
+
     /// Adds work, to be done by [`LogWriter::write`] and then [`LogWriter::record_snapshot`].
     pub fn push(&mut self, work: LogWork) {
         match work {

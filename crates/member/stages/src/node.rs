@@ -45,7 +45,7 @@ use crate::apply::{self, ApplyStage, Order, Output};
 use crate::log::{LogWork, LogWriter};
 use crate::stall::{Handover, Stage};
 use crate::ticks::Ticker;
-use crate::{Authority, Environment};
+use crate::{Authority, Environment, Volumes};
 
 /// Election timeouts for which forwarded proposals wait for a leader. After that, their clients are about to give up.
 const LEADER_WAIT_TIMEOUTS: u32 = 5;
@@ -140,6 +140,7 @@ enum Stages<W> {
 pub struct NodeLoop<W> {
     replica: Replica,
     stages: Stages<W>,
+    volumes: Volumes,
     status: Status,
     ticker: Ticker,
     election: Duration,
@@ -185,6 +186,7 @@ impl<W> NodeLoop<W> {
         let election_ticks = u32::try_from(election_ticks).unwrap_or(u32::MAX);
         Self {
             replica,
+            volumes: log.volumes().clone(),
             stages: Stages::Inline(Box::new((log, apply))),
             status: Status::default(),
             ticker: Ticker::new(heartbeat, now),
@@ -347,6 +349,7 @@ impl<W> NodeLoop<W> {
         }
         // First, so that the heartbeats of this tick carry the request.
         self.renew_authority(now);
+        self.replica.set_wal_purged_early(self.volumes.is_wal_purged_early());
         for _ in 0..ticks.count {
             self.replica.handle(raft_driver::Input::Tick, &mut self.wanted);
         }

@@ -4,6 +4,7 @@
 //!
 //! | Free space is less than | Then | Decided by |
 //! | --- | --- | --- |
+//! | the reserve and five WAL segments, with the old ones | the last entries stay in memory, for an absent follower | `Space::fits_old_segment` |
 //! | the reserve and three WAL segments | the WAL shrinks: a raft snapshot follows each segment, and the segments that it covers are purged | `Space::wal_excess` |
 //! | the reserve, after that | the member is short of space. It accepts all writes, but should not lead | [`Space::is_short`] |
 //! | a write needs | the next WAL segment gives up that much. It keeps the rest, because another process may take all that is free | `Volumes::make_room` |
@@ -107,6 +108,7 @@ struct Reported {
     snapshot_file_bytes: AtomicU64,
     old_segments: AtomicU64,
     wal_unused_bytes: AtomicU64,
+    is_wal_purged_early: AtomicBool,
     wal_waits: AtomicBool,
     commit_waits: AtomicBool,
     download_waits: AtomicBool,
@@ -171,6 +173,15 @@ impl Volumes {
     /// Sets the number of segments that the WAL could purge, now or after a raft snapshot.
     pub(crate) fn set_old_segments(&self, count: usize) {
         self.reported.old_segments.store(count as u64, Ordering::Relaxed);
+    }
+
+    /// Returns whether the WAL may keep less than one old segment, as the log writer last reported.
+    pub(crate) fn is_wal_purged_early(&self) -> bool {
+        self.reported.is_wal_purged_early.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_wal_purged_early(&self, is_early: bool) {
+        self.reported.is_wal_purged_early.store(is_early, Ordering::Relaxed);
     }
 
     pub(crate) fn set_wal_unused(&self, bytes: u64) {
@@ -518,6 +529,13 @@ impl Space {
         usize::try_from(missing_bytes.div_ceil(self.segment_bytes)).unwrap_or(usize::MAX)
     }
 
+    /// Returns whether the WAL can keep an old segment, even after the database has grown by as much.
+    pub(crate) fn fits_old_segment(&self) -> bool {
+        let wanted_bytes = self.wal_reserve_bytes() + (MARGIN_SEGMENTS + 2) * self.segment_bytes;
+        !self.is_wal_volume_full()
+            && self.wal_free_bytes.saturating_add(self.old_bytes()) >= wanted_bytes
+    }
+
     /// Returns whether the next segment lacks space that the volume has beside the reserve.
     pub(crate) fn wants_segment(&self) -> bool {
         let missing_bytes = self.segment_bytes - self.next_bytes;
@@ -673,5 +691,18 @@ mod tests {
     fn small_database_fits_on_a_small_volume() {
         assert!(!space(5, 1, 0).is_short(MB, false));
         assert!(space(3, 1, 0).is_short(0, false));
+    }
+
+    /// Otherwise each purge would evict the entries in memory, just when the WAL has lost them too.
+    #[test]
+    fn purge_does_not_change_whether_an_old_segment_fits() {
+        for free_mb in (0..1_000).step_by(10) {
+            let before = Space { old_segments: 1, ..space(free_mb, 2_000, 0) };
+            let after = space(free_mb + wal::SEGMENT_BYTES / MB, 2_000, 0);
+            assert_eq!(before.fits_old_segment(), after.fits_old_segment(), "{free_mb}");
+            assert!(!before.fits_old_segment() || before.wal_excess() == 0, "{free_mb}");
+            assert_eq!(before.fits_old_segment(), free_mb >= 380, "{free_mb}");
+        }
+        assert!(!Space { wal_waits: true, ..space(5_000, 2_000, 0) }.fits_old_segment());
     }
 }

@@ -520,12 +520,15 @@ fn follower_that_was_briefly_away_needs_no_snapshot_however_little_memory_there_
     group.assert_caught_up(3);
 }
 
-/// Writes this many entries of 10 kB while member 3 is silent. Memory has room for 2 spare entries, and for 25 during an absence.
-fn write_during_absence(entries: usize) -> Group {
+/// Writes this many entries of 10 kB while member 3 is silent. Memory has room for 2 spare entries, or for 25 instead of the WAL.
+fn write_during_absence(entries: usize, is_wal_purged_early: bool) -> Group {
     let mut group = Group::new();
     let limits =
         crate::Limits { spare_bytes: 25_000, needed_bytes: 1_040_000, ..crate::Limits::DEFAULT };
-    group.members.values_mut().for_each(|member| member.set_limits(limits));
+    for member in group.members.values_mut() {
+        member.set_limits(limits);
+        member.set_wal_purged_early(is_wal_purged_early);
+    }
     group.disconnected.insert(3);
     group.tick(3 * u64::from(ELECTION_TICKS));
     (0..entries).for_each(|_| group.put(Bytes::from(vec![1; 10_000])));
@@ -534,19 +537,34 @@ fn write_during_absence(entries: usize) -> Group {
 
 /// A tight volume purges the WAL early, and may have no room for a second database either.
 #[test]
-fn follower_that_was_briefly_away_needs_no_snapshot_if_the_wal_was_purged() {
-    let mut group = write_during_absence(20);
-    assert!(group.members[&2].log_bytes() <= 25_000, "only the leader keeps the entries");
-    group.wal.clear();
-    group.disconnected.remove(&3);
-    group.assert_caught_up(3);
-    group.tick(1);
-    assert!(group.leader().log_bytes() <= 25_000);
+fn follower_that_was_briefly_away_needs_no_snapshot_from_any_leader_if_the_wal_was_purged() {
+    for leader in [LEADER, 2] {
+        let mut group = write_during_absence(20, true);
+        group.take_input(LEADER, Input::TransferLeader(NodeId(leader)));
+        assert_eq!(group.members[&leader].status().role, Role::Leader);
+        group.wal.clear();
+        group.disconnected.remove(&3);
+        (0..3).for_each(|_| group.take_input(leader, Input::Tick));
+        assert!(group.requested_snapshots.is_empty(), "{:?}", group.requested_snapshots);
+        let applied = |id| group.members[&id].core.applied_index();
+        assert_eq!(applied(3), applied(leader));
+    }
 }
 
 #[test]
-fn follower_that_stays_away_holds_no_memory() {
-    assert!(write_during_absence(30).leader().log_bytes() <= 25_000);
+fn absent_follower_holds_no_memory_while_the_wal_keeps_its_entries() {
+    let group = write_during_absence(20, false);
+    assert!(group.members.values().all(|member| member.log_bytes() <= 25_000));
+}
+
+#[test]
+fn entries_that_replace_the_wal_are_limited_and_freed_once_it_has_space_again() {
+    let mut group = write_during_absence(60, true);
+    let kept = group.leader().log_bytes();
+    assert!((180_000..=260_000).contains(&kept), "{kept}");
+    group.members.get_mut(&LEADER).unwrap().set_wal_purged_early(false);
+    group.tick(1);
+    assert!(group.leader().log_bytes() <= 25_000);
 }
 
 #[test]

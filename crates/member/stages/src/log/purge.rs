@@ -103,6 +103,11 @@ impl Purger {
         }
         let mut space = self.files.volumes.space();
         self.is_measured = space.is_known();
+        self.files.volumes.set_wal_purged_early(match self.files.segments_max {
+            0 => false,
+            1 => true,
+            _ => !space.fits_old_segment(),
+        });
         if self.needed_after.is_some() {
             self.db_bytes = self.db_bytes.max(space.db_bytes);
         }
