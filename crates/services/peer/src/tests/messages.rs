@@ -292,14 +292,15 @@ async fn peer_urls_are_tried_in_turn_and_can_be_updated() {
     let closed = testenv::reserve_address().unwrap();
     second.knows(&first);
     first.transport.add_peer(2, &[format!("http://{closed}"), second.url()]);
-    until("active", || first.transport.active_since(2).is_some()).await;
+    // A peer is also active if only it has dialled, and a message might then be posted to the closed port.
+    until("streams", || second.is_read_by(1) && first.is_read_by(2)).await;
     first.transport.send(vec![heartbeat(1, 2, 1)]);
     assert_eq!(second.next().await, heartbeat(1, 2, 1));
     let third = Member::start(3).await;
     third.transport.add_peer(2, &[format!("http://{closed}")]);
     second.knows(&third);
     third.transport.update_peer(2, &second.urls());
-    until("active", || third.transport.active_since(2).is_some()).await;
+    until("streams", || second.is_read_by(3)).await;
     third.transport.update_peer(2, &["nonsense".to_owned()]);
     assert_eq!(third.transport.peer(2).unwrap().urls.pick().to_string(), second.url());
 }
