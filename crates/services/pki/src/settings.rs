@@ -83,7 +83,7 @@ pub(crate) fn auto_join(state: &State, name: &str) -> [Variable; 5] {
     ]
 }
 
-/// Returns `auto-join.env`. Like [`tls`], it can be appended to any file.
+/// Returns `auto-join.env`. Like [`tls()`], it can be appended to any file.
 pub(crate) fn auto_join_file(state: &State, name: &str) -> String {
     format!("\n{HEADER}\n{}", lines(&auto_join(state, name)))
 }
