@@ -192,11 +192,11 @@ pub async fn ask_auto_join(
 /// Completes the work that the record names: waits until the member has started, and promotes it if it joined as a learner.
 pub(super) async fn finish(server: Arc<Server>, config: Config, dialler: Dialler) {
     let config = &config;
-    let clear = |config: &Config| after_reset::clear(config).and_then(|()| record::clear(config));
     let finished = async {
         // Whatever the record says, it is about the old cluster.
         if config.force_new_cluster {
-            return with_files(config, clear).await;
+            with_files(config, after_reset::clear).await?;
+            return with_files(config, record::clear).await;
         }
         let Some(settings) = &config.auto_join else { return Ok(()) };
         match with_files(config, record::read).await? {
@@ -215,7 +215,8 @@ pub(super) async fn finish(server: Arc<Server>, config: Config, dialler: Dialler
                 }
             }
         }
-        with_files(config, clear).await
+        with_files(config, after_reset::clear).await?;
+        with_files(config, record::clear_unless_removed).await
     };
     if let Err::<(), StartError>(error) = finished.await {
         tracing::error!(

@@ -5,6 +5,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use backend::OwnFile;
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,9 @@ use crate::member::bootstrap::{self, StartError};
 
 /// Name of the directories with the data of a removed member.
 const REMOVED: &str = "removed";
+
+/// Keeps [`write()`] from running between the read and the deletion of [`clear_unless_removed`].
+static WRITE_LOCK: Mutex<()> = Mutex::new(());
 
 /// Unfinished work, or the end of the membership. A voter has no record.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,12 +56,19 @@ pub(super) fn read(config: &Config) -> Result<Option<Record>, StartError> {
 
 /// Replaces the record atomically and durably.
 pub(super) fn write(config: &Config, record: &Record) -> Result<(), StartError> {
+    let _guard = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let path = path(config);
     let write = || {
         OwnFile::AutoJoin
             .replace(&*RealDir::open(config.member_dir())?, &serde_json::to_vec(record)?)
     };
     write().map_err(failed("write the state of --auto-join", &path))
+}
+
+/// Deletes the record of finished work. A member can learn of its removal while it finishes, and its next start needs that record.
+pub(super) fn clear_unless_removed(config: &Config) -> Result<(), StartError> {
+    let _guard = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    if read(config)? == Some(Record::Removed) { Ok(()) } else { clear(config) }
 }
 
 pub(super) fn clear(config: &Config) -> Result<(), StartError> {
@@ -148,6 +159,30 @@ pub(super) fn failed(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn auto_join_keeps_a_removal_that_is_recorded_while_it_finishes() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = Config::new(dir.path().join("data"));
+        fs::create_dir_all(config.member_dir()).unwrap();
+        let learner = Record::Learner { id: 1, is_replacement: false };
+        write(&config, &learner).unwrap();
+        clear_unless_removed(&config).unwrap();
+        assert_eq!(read(&config).unwrap(), None);
+
+        for _ in 0..20 {
+            write(&config, &learner).unwrap();
+            std::thread::scope(|scope| {
+                let removal = scope.spawn(|| write(&config, &Record::Removed).unwrap());
+                while !removal.is_finished() {
+                    clear_unless_removed(&config).unwrap();
+                    std::thread::yield_now();
+                }
+            });
+            clear_unless_removed(&config).unwrap();
+            assert_eq!(read(&config).unwrap(), Some(Record::Removed));
+        }
+    }
 
     #[test]
     fn auto_join_leaves_mount_points_and_links_in_place() {
