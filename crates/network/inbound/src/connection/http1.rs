@@ -2,17 +2,19 @@
 //! quotes in a URL (`target`).
 //!
 //! hyper does not read while it waits for a response, so the connection's task reads ahead to see the end of the input. That end can
-//! also mean that the client has only shut down its own side and still waits, as `nc` does. So the call is cancelled when nothing has
+//! also mean that the client has only shut down its own side and still waits, as `nc` does. So a call is cancelled when nothing has
 //! been read or written for a short time.
+//!
+//! A call that may write must not go on even that long: its client may have written a newer value elsewhere. After the end of the input,
+//! it is polled again only if the client [still reads](socket::Reader::poll_client).
 
 mod body;
 mod socket;
 mod target;
 
-use std::convert::Infallible;
 use std::future::{Future as _, poll_fn};
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, ready};
 use std::time::Duration;
@@ -63,10 +65,17 @@ where
         let is_stream = handler.is_endless(target.as_bytes());
         is_endless.store(is_stream, Ordering::Relaxed);
         let pool = (!is_stream).then_some(&budget.requests);
+        let may_write = !request.method().is_safe();
         let request = request.map(|body| Box::new(Http1Body::new(body, pool, remote)));
-        let answer = handler.call(request.map(RequestBody::Http1));
+        let mut answer = handler.call(request.map(RequestBody::Http1));
+        let answer = poll_fn(move |context| {
+            if may_write {
+                ready!(reader.poll_client(context))?;
+            }
+            Pin::new(&mut answer).poll(context).map(io::Result::Ok)
+        });
         async move {
-            Ok::<_, Infallible>(match answer.await {
+            io::Result::Ok(match answer.await? {
                 Reply::Http(response) => {
                     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                         reader.switch_protocol();

@@ -689,7 +689,8 @@ where
             let may_read = this.may_read(context);
             let mut has_read = std::mem::take(&mut this.has_begun_input);
             if may_read && let Poll::Ready(read) = this.read(context) {
-                has_read = read?;
+                // The second read finds an end of the input that has arrived with the requests, so that their calls do not start.
+                has_read = read? && this.read(context)? != Poll::Ready(false);
                 if !has_read {
                     return Poll::Ready(Ok(()));
                 }

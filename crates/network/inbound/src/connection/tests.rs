@@ -493,3 +493,36 @@ async fn calls_that_wake_themselves_without_end_delay_no_other_connection() {
     other.client.write_all(&requests).await.unwrap();
     assert_eq!(read_until(&mut other.client, 1).await, 5);
 }
+
+/// A paused server finds the request and the end of the input together.
+#[tokio::test]
+async fn request_of_a_client_that_has_closed_its_socket_is_not_executed() {
+    let _watchdog = testenv::watchdog();
+    let post =
+        |body: &str| format!("PUT / HTTP/1.1\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    for request in [
+        post("{}").into_bytes(),
+        post(&"x".repeat(40_000)).into_bytes(),
+        b"POST / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n2\r\n{}\r\n0\r\n\r\n".to_vec(),
+        [PREFACE, &frame(1, 5, 1, POST)].concat(),
+    ] {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = tokio::net::TcpStream::connect(address).await.unwrap();
+        client.write_all(&request).await.unwrap();
+        drop(client);
+        let (socket, _) = listener.accept().await.unwrap();
+        while !socket.ready(tokio::io::Interest::READABLE).await.unwrap().is_read_closed() {
+            tokio::task::yield_now().await;
+        }
+        let (executed, stopping) = (watch::Sender::new(false), watch::Sender::new(false));
+        let was_executed = executed.subscribe();
+        let handler = Answering(move || {
+            executed.send_replace(true);
+            Bytes::new()
+        });
+        // The connection may end with or without an error.
+        let _ = serve_connection(socket, handler, &OPTIONS, &budget(), stopping.subscribe()).await;
+        assert!(!*was_executed.borrow(), "{}", request[..20].escape_ascii());
+    }
+}

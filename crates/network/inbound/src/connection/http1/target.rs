@@ -69,6 +69,11 @@ impl Escaper {
         matches!(self.state, State::Target | State::Lines { is_head: true, .. })
     }
 
+    /// Whether the input so far ends after a complete request.
+    pub(super) const fn is_between_requests(&self) -> bool {
+        matches!(self.state, State::Method)
+    }
+
     /// Whether [`Escaper::copy`] has bytes to write even without input.
     pub(super) const fn has_output(&self) -> bool {
         !self.escape.is_empty()

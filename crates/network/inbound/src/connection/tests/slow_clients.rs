@@ -386,11 +386,33 @@ async fn waiting_http1_call_is_cancelled_when_its_client_leaves() {
 #[tokio::test(start_paused = true)]
 async fn http1_client_that_shuts_down_its_side_gets_the_response() {
     let _watchdog = testenv::watchdog();
-    let mut test = Test::http1("GET /1 HTTP/1.1\r\n\r\n").await;
+    let post = "POST /1 HTTP/1.1\r\ncontent-length: 2\r\n\r\n{}";
+    for (request, versions) in [
+        ("GET /1 HTTP/1.1\r\n\r\n", &["HTTP/1.1"][..]),
+        (post, &["HTTP/1.1"]),
+        (&post.replace("1.1", "1.0"), &["HTTP/1.0"]),
+        (&post.replace("content", "expect: 100-continue\r\ncontent"), &["HTTP/1.1"; 2]),
+        (&format!("GET /1 HTTP/1.1\r\n\r\n{post}{post}"), &["HTTP/1.1"; 3]),
+    ] {
+        let mut test = Test::http1(request).await;
+        test.served.client.shutdown().await.unwrap();
+        let mut responses = String::new();
+        test.served.client.read_to_string(&mut responses).await.unwrap();
+        let heads = responses.lines().filter(|line| line.starts_with('H'));
+        let found: Vec<_> = heads.map(|head| head.split(' ').next().unwrap()).collect();
+        assert_eq!(found, versions, "{request}: {responses}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn http1_call_that_may_write_ends_at_once_when_its_client_gives_up() {
+    let _watchdog = testenv::watchdog();
+    let mut test = Test::http1("POST /1 HTTP/1.1\r\ncontent-length: 2\r\n\r\n{}").await;
+    sleep(Duration::from_millis(500)).await;
+    assert_eq!(test.calls_in_progress(), 1);
     test.served.client.shutdown().await.unwrap();
-    let mut response = String::new();
-    test.served.client.read_to_string(&mut response).await.unwrap();
-    assert!(response.starts_with("HTTP/1.1 "), "{response}");
+    sleep(Duration::from_millis(1)).await;
+    assert!(test.served.connection.is_finished() && test.calls_in_progress() == 0);
 }
 
 #[tokio::test(start_paused = true)]
