@@ -17,7 +17,7 @@ mod recording;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -46,7 +46,7 @@ use crate::observe::traces::CallSpan;
 use crate::state::Server;
 
 /// Metadata of a client that requires a leader.
-const HAS_LEADER: &str = "hasleader";
+pub(super) const HAS_LEADER: &str = "hasleader";
 
 /// The future of a response.
 pub(crate) type Answer = Pin<Box<dyn Future<Output = Reply<Body>> + Send + 'static>>;
@@ -87,6 +87,8 @@ pub(super) struct OnBehalfOf {
     /// The client's connection and method, for the audit log.
     pub(super) connection: Option<ConnectionInfo>,
     pub(super) method: &'static str,
+    /// Set if the inner call runs in a task of its own. It cannot be upgraded once the client's call has ended.
+    pub(super) interest: Option<Weak<()>>,
 }
 
 /// The context of a call in progress.
@@ -97,6 +99,8 @@ pub(super) struct Call {
     metadata: MetadataMap,
     extensions: Extensions,
     deadline: Option<Deadline>,
+    /// See [`OnBehalfOf::interest`].
+    interest: Option<Weak<()>>,
     /// They also name the user, once any check has identified it.
     credentials: Credentials,
     /// Key and range end, once the request is decoded.
@@ -194,10 +198,11 @@ impl Call {
         let mut credentials = Credentials::default();
         credentials.span = span.as_ref().and_then(|span| span.parent_of_steps.clone());
         let mut details = Fields::default();
+        let mut interest = None;
         if services.is_internal()
             && let Some(outer) = head.extensions.remove::<OnBehalfOf>()
         {
-            (credentials, deadline) = (outer.credentials, outer.deadline);
+            (credentials, deadline, interest) = (outer.credentials, outer.deadline, outer.interest);
             head.extensions.insert(outer.connection.unwrap_or_default());
             details.text("via", outer.method.trim_start_matches('/'));
         }
@@ -217,6 +222,7 @@ impl Call {
             metadata: MetadataMap::from_headers(head.headers),
             extensions: head.extensions,
             deadline,
+            interest,
             credentials,
             key_range: None,
             class: method.class,
@@ -389,6 +395,10 @@ impl Call {
 
     pub(super) const fn deadline(&self) -> Option<Deadline> {
         self.deadline
+    }
+
+    pub(super) const fn interest(&self) -> Option<&Weak<()>> {
+        self.interest.as_ref()
     }
 
     /// Returns the client's address; `None` for a Unix socket.

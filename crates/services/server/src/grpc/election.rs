@@ -21,6 +21,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::Call;
+use super::candidate;
 use super::local_client::{self, Caller};
 
 /// Capacity of the queue of proclamations for an observing client. Further ones stay in the watch.
@@ -32,21 +33,11 @@ pub(super) async fn campaign(
 ) -> Result<CampaignResponse, Status> {
     let CampaignRequest { name, lease, value } = request;
     let caller = Caller::new(call).authenticated().await?;
-    let lease = caller.lease(lease).await?;
-    let (joined, mut candidate) = caller.join(&name, lease, value.clone(), None).await?;
-    let earlier = local_client::found_by(&joined, 0).first();
-    let leader = LeaderKey { name, key: candidate.key.clone(), rev: candidate.revision, lease };
-    if earlier.is_some_and(|kv| kv.value != value)
-        && let Err(error) = put_if_leader(&caller, &leader, value).await
-    {
-        candidate.delete_key();
-        return Err(error);
-    }
-    let turn = candidate.wait().await;
-    candidate.keep_key();
-    turn?.ok_or_else(|| Status::unknown("election: session is expired"))?;
+    let turn = candidate::take_turn(caller, &name, lease, Some(value)).await?;
+    let turn = turn.ok_or_else(|| Status::unknown("election: session is expired"))?;
+    let leader = LeaderKey { name, key: turn.key, rev: turn.create_revision, lease: turn.lease };
     // As in etcd, the header is from the time when the candidate joined, not when it won.
-    Ok(CampaignResponse { header: joined.header, leader: Some(leader) })
+    Ok(CampaignResponse { header: turn.joined, leader: Some(leader) })
 }
 
 pub(super) async fn proclaim(
@@ -57,8 +48,12 @@ pub(super) async fn proclaim(
     let caller = Caller::new(call);
     let mut leader = leader.ok_or_else(no_leader_given)?;
     leader.lease = caller.lease(leader.lease).await?;
-    let header = put_if_leader(&caller, &leader, value).await?;
-    Ok(ProclaimResponse { header })
+    let put = local_client::put_op(leader.key.clone(), value, leader.lease);
+    let put = txn_if_leader(&caller, &leader, put).await?;
+    if !put.succeeded {
+        return Err(Status::unknown("election: not leader"));
+    }
+    Ok(ProclaimResponse { header: put.header })
 }
 
 pub(super) async fn leader(call: &Call, request: LeaderRequest) -> Result<LeaderResponse, Status> {
@@ -118,19 +113,6 @@ async fn txn_if_leader(
 ) -> Result<TxnResponse, Status> {
     let compare = vec![local_client::created_at(leader.key.clone(), leader.rev)];
     caller.txn(TxnRequest { compare, success: vec![op], failure: Vec::new() }).await
-}
-
-async fn put_if_leader(
-    caller: &Caller,
-    leader: &LeaderKey,
-    value: Bytes,
-) -> Result<Option<ResponseHeader>, Status> {
-    let put = local_client::put_op(leader.key.clone(), value, leader.lease);
-    let put = txn_if_leader(caller, leader, put).await?;
-    if !put.succeeded {
-        return Err(Status::unknown("election: not leader"));
-    }
-    Ok(put.header)
 }
 
 /// Sends the leaders of one election, and what they proclaim, to one client.

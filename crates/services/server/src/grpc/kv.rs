@@ -138,6 +138,7 @@ async fn wait_compacted(server: &Server) -> Result<(), Refusal> {
 }
 
 async fn propose(call: &Call, proposal: Proposal<'_>) -> Result<Answer, Status> {
+    let proposal = proposal.while_wanted(call.interest());
     call.server().raft.propose(proposal).await.map_err(|refusal| status::of(&refusal))
 }
 

@@ -4,10 +4,9 @@
 //! client's own call. So a user without permission for a key cannot lock it either, and only ordinary keys and leases are
 //! replicated.
 //!
-//! Locks and elections queue their candidates in the same way ([`Candidate`]). Each candidate has a key under a common
-//! prefix, named after its lease. The candidate with the oldest key holds the lock, or is the leader.
-//!
-//! Upstream: `client/v3/concurrency` and `server/etcdserver/api/v3client` (3.5).
+//! Upstream: `server/etcdserver/api/v3client` (3.5).
+
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -19,7 +18,6 @@ use proto::etcdserverpb::{
     PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse,
     WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use proto::mvccpb::event::EventType;
 use rpc::errors::Error;
 use rpc::etcdserverpb::kv_client::KvClient;
 use rpc::etcdserverpb::lease_client::LeaseClient;
@@ -27,16 +25,18 @@ use rpc::etcdserverpb::watch_client::WatchClient;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status, Streaming};
 
-use super::call::{Call, OnBehalfOf};
+use super::call::{Call, HAS_LEADER, OnBehalfOf};
 use super::services::Services;
 use super::status;
+use crate::state::Server;
 
 /// Time to live, in seconds, of the lease that is created for a call without one. It is not kept alive.
 const LEASE_TTL_SECONDS: i64 = 60;
 
-/// Headers that describe the message of the client's call, not the client. They are not copied to the inner calls.
-const OF_THE_MESSAGE: &[&str] =
-    &["content-length", "grpc-encoding", "grpc-accept-encoding", "grpc-timeout"];
+/// Headers that describe the client's call, not the client. They are not copied to the inner calls. A call that requires a leader was
+/// admitted with one, and goes on waiting without.
+const OF_THE_CALL: &[&str] =
+    &["content-length", "grpc-encoding", "grpc-accept-encoding", "grpc-timeout", HAS_LEADER];
 
 /// Calls the services on behalf of one client. Errors have the form that etcd's in-process client gives them, see
 /// [`as_client_error`].
@@ -51,7 +51,7 @@ impl Caller {
     /// Takes the identity of a client's call.
     pub(super) fn new(call: &Call) -> Self {
         let mut metadata = call.metadata().clone();
-        for name in OF_THE_MESSAGE {
+        for name in OF_THE_CALL {
             metadata.remove(*name);
         }
         let client = OnBehalfOf {
@@ -59,6 +59,7 @@ impl Caller {
             deadline: call.deadline(),
             connection: call.connection().cloned(),
             method: call.method().path,
+            interest: None,
         };
         Self { services: call.services().internal(), metadata, client }
     }
@@ -70,6 +71,16 @@ impl Caller {
             self.client.credentials.replace_token(user);
         }
         Ok(self)
+    }
+
+    /// Returns a caller for another task. Its writes begin no attempt after `interest` is dropped.
+    pub(super) fn while_wanted(&self, interest: Weak<()>) -> Self {
+        let client = OnBehalfOf { interest: Some(interest), ..self.client.clone() };
+        Self { client, ..self.clone() }
+    }
+
+    pub(super) fn server(&self) -> &Arc<Server> {
+        self.services.server()
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
@@ -133,149 +144,9 @@ impl Caller {
         Ok(given)
     }
 
-    /// Creates a candidate's key under a name, or reads it if it exists already. `then` is the transaction's second operation.
-    /// The transaction completes even if the client cancels this call; a key that it created is then deleted.
-    pub(super) async fn join(
-        &self,
-        name: &[u8],
-        lease: i64,
-        value: Bytes,
-        then: Option<RequestOp>,
-    ) -> Result<(TxnResponse, Candidate), Status> {
-        let (caller, prefix) = (self.clone(), prefix_of(name));
-        let key = key_of(&prefix, lease);
-        let ops = |first| [first].into_iter().chain(then.clone()).collect();
-        let request = TxnRequest {
-            compare: vec![created_at(key.clone(), 0)],
-            success: ops(put_op(key.clone(), value, lease)),
-            failure: ops(range_op(RangeRequest { key: key.clone(), ..RangeRequest::default() })),
-        };
-        let joining = tokio::spawn(async move {
-            let joined = caller.txn(request).await?;
-            let revision = match found_by(&joined, 0) {
-                [kv, ..] if !joined.succeeded => kv.create_revision,
-                _ => revision_of(joined.header.as_ref()),
-            };
-            let deletes_key = joined.succeeded;
-            let candidate = Candidate { caller, prefix, key, revision, deletes_key };
-            Ok((joined, candidate))
-        });
-        joining.await.unwrap_or_else(|error| Err(Status::internal(error.to_string())))
-    }
-
     /// Reads the oldest key under a prefix.
     pub(super) async fn oldest(&self, prefix: &[u8]) -> Result<RangeResponse, Status> {
         self.range(oldest_below(prefix)).await
-    }
-
-    /// Returns the newest key under the prefix with a create revision of `revision` or less, and the revision of the read.
-    async fn newest_up_to(
-        &self,
-        prefix: &[u8],
-        revision: i64,
-    ) -> Result<Option<(Bytes, i64)>, Status> {
-        let found = self
-            .range(RangeRequest {
-                sort_order: SortOrder::Descend.into(),
-                max_create_revision: revision,
-                ..oldest_below(prefix)
-            })
-            .await?;
-        Ok(found.kvs.into_iter().next().map(|kv| (kv.key, revision_of(found.header.as_ref()))))
-    }
-
-    /// Waits until a key that existed at `revision` is deleted. Also returns if the history since then is compacted; the
-    /// caller must then read again.
-    async fn wait_until_deleted(&self, key: Bytes, revision: i64) -> Result<(), Status> {
-        let request =
-            WatchCreateRequest { key, start_revision: revision, ..WatchCreateRequest::default() };
-        let mut answers = self.watch(request).await?;
-        while let Some(answer) = answers.message().await.map_err(as_client_error)? {
-            let is_deleted = |event: &proto::mvccpb::Event| event.r#type() == EventType::Delete;
-            if answer.compact_revision != 0 || answer.events.iter().any(is_deleted) {
-                return Ok(());
-            }
-            if answer.canceled {
-                return Err(Status::unknown(answer.cancel_reason));
-            }
-        }
-        Err(Status::unknown("lost watcher waiting for delete"))
-    }
-}
-
-/// A client that waits for a lock or for leadership, or has it. Made by [`Caller::join`]. If that call created the key, the
-/// key is deleted when this value is dropped, unless [`Candidate::keep_key`] was called.
-#[derive(Debug)]
-pub(super) struct Candidate {
-    caller: Caller,
-    prefix: Bytes,
-    /// The candidate's key.
-    pub(super) key: Bytes,
-    /// Create revision of the key.
-    pub(super) revision: i64,
-    /// Whether the key is deleted when this value is dropped.
-    deletes_key: bool,
-}
-
-impl Candidate {
-    /// Waits until this candidate's key is the oldest, and returns the header of the read that showed it. Returns `None` as soon as the
-    /// key is gone, for example because its lease has ended.
-    ///
-    /// From here on the key is deleted if the client leaves, which drops this value at this await or a later one. That includes a key
-    /// that existed before the call.
-    pub(super) async fn wait(&mut self) -> Result<Option<ResponseHeader>, Status> {
-        self.deletes_key = true;
-        let Self { caller, prefix, key, revision, .. } = &*self;
-        loop {
-            // The newest of the older keys is the last to be deleted if the candidates finish in order.
-            let older = caller.newest_up_to(prefix, revision - 1).await?;
-            // Read second: a key that exists now has existed all the time.
-            let own =
-                caller.range(RangeRequest { key: key.clone(), ..RangeRequest::default() }).await?;
-            if own.kvs.first().is_none_or(|kv| kv.create_revision != *revision) {
-                return Ok(None);
-            }
-            let header = own.header.unwrap_or_default();
-            let Some((older, seen)) = older else { return Ok(Some(header)) };
-            tokio::select! {
-                deleted = caller.wait_until_deleted(older, seen) => deleted?,
-                deleted = caller.wait_until_deleted(key.clone(), header.revision) => deleted?,
-            }
-        }
-    }
-
-    /// Keeps the key when this value is dropped.
-    pub(super) fn keep_key(mut self) {
-        self.deletes_key = false;
-    }
-
-    /// Deletes the key, in the background.
-    pub(super) fn delete_key(mut self) {
-        self.deletes_key = true;
-    }
-}
-
-impl Drop for Candidate {
-    fn drop(&mut self) {
-        if !self.deletes_key {
-            return;
-        }
-        // Without a runtime the member has stopped. The key is then deleted when its lease ends.
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-        let caller = self.caller.clone();
-        let request = TxnRequest {
-            compare: vec![created_at(self.key.clone(), self.revision)],
-            success: vec![delete_op(self.key.clone())],
-            failure: Vec::new(),
-        };
-        runtime.spawn(async move {
-            if let Err(error) = caller.txn(request).await {
-                tracing::warn!(
-                    error = error.message(),
-                    "failed to delete the key of a cancelled lock or campaign"
-                );
-            }
-        });
     }
 }
 
@@ -351,7 +222,7 @@ pub(super) fn revision_of(header: Option<&ResponseHeader>) -> i64 {
 
 /// Converts an error to the form that etcd's in-process client gives it: an error that etcd knows keeps its text, but its
 /// code becomes `Unknown`.
-fn as_client_error(status: Status) -> Status {
+pub(super) fn as_client_error(status: Status) -> Status {
     if Error::from_message(status.message()).is_some() {
         Status::new(Code::Unknown, status.message())
     } else {

@@ -4,30 +4,19 @@
 //!
 //! Upstream: `server/etcdserver/api/v3lock`, `client/v3/concurrency/mutex.go` (3.5).
 
-use bytes::Bytes;
 use proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::Status;
 
 use super::call::Call;
-use super::local_client::{self, Caller};
+use super::candidate;
+use super::local_client::Caller;
 
 pub(super) async fn lock(call: &Call, request: LockRequest) -> Result<LockResponse, Status> {
     let LockRequest { name, lease } = request;
     let caller = Caller::new(call).authenticated().await?;
-    let lease = caller.lease(lease).await?;
-    let owner = local_client::range_op(local_client::oldest_below(&local_client::prefix_of(&name)));
-    let (joined, mut candidate) = caller.join(&name, lease, Bytes::new(), Some(owner)).await?;
-    let key = candidate.key.clone();
-    let oldest = local_client::found_by(&joined, 1).first();
-    if oldest.is_none_or(|owner| owner.create_revision == candidate.revision) {
-        candidate.keep_key();
-        return Ok(LockResponse { header: joined.header, key });
-    }
-    // After an error, dropping `candidate` deletes the key.
-    let turn = candidate.wait().await?;
-    candidate.keep_key();
-    let header = turn.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
-    Ok(LockResponse { header: Some(header), key })
+    let turn = candidate::take_turn(caller, &name, lease, None).await?;
+    let turn = turn.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
+    Ok(LockResponse { header: turn.won, key: turn.key })
 }
 
 pub(super) async fn unlock(call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Status> {

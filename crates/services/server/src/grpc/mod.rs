@@ -4,12 +4,14 @@
 //! [`admission`] makes the checks of its row. The handlers ([`kv`], [`lease`], ...) then pass the request to the crates below, and
 //! fill in the header of the response.
 //!
-//! The lock and election services call KV, Lease and Watch within this process ([`local_client`]).
+//! The lock and election services call KV, Lease and Watch within this process ([`local_client`]). Both queue their clients
+//! with [`candidate`].
 
 mod admission;
 mod audit;
 mod auth;
 mod call;
+mod candidate;
 mod cluster;
 mod deadline;
 mod election;

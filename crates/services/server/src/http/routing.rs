@@ -58,7 +58,7 @@ impl HttpHandler {
                 server.local.version,
                 &server.config,
                 &server.memory,
-                Arc::clone(&server.websocket_tasks),
+                Arc::clone(&server.client_tasks),
             ))
         });
         let over_v3 = server.config.v2_over_v3.as_ref().map(|prefix| OverV3::new(services, prefix));

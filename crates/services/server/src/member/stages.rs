@@ -302,7 +302,7 @@ fn new_server(
         backup_requests: Default::default(),
         forwarded_promotions: Default::default(),
         jobs: Default::default(),
-        websocket_tasks: Arc::default(),
+        client_tasks: Arc::default(),
         runtime: Arc::new(RuntimeConfig::new(&config)),
         rate_limits: Default::default(),
         audit: Arc::new(Audit::new(local.member_id)),

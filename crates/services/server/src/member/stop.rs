@@ -164,8 +164,8 @@ impl Member {
         if let Some(exporter) = self.exporter.take() {
             exporter.shutdown(traces::SHUTDOWN_LIMIT).await;
         }
-        // WebSockets and tasks keep the database open.
-        self.server.websocket_tasks.shutdown().await;
+        // These tasks keep the database open.
+        self.server.client_tasks.shutdown().await;
         self.tasks.shutdown().await;
         self.server.audit.flush().await;
         self.failure.take().map_or(Ok(()), Err)

@@ -5,6 +5,7 @@
 
 pub(crate) mod backup_requests;
 pub(crate) mod certificates;
+pub(crate) mod client_tasks;
 pub(crate) mod forwarded_promotions;
 pub(crate) mod inspection;
 pub(crate) mod leases;
@@ -16,7 +17,6 @@ pub(crate) mod runtime_config;
 mod status;
 pub(crate) mod storage_version;
 pub(crate) mod v2;
-pub(crate) mod websocket_tasks;
 
 use std::sync::Arc;
 
@@ -39,9 +39,9 @@ use crate::pipeline::Pipeline;
 use crate::pipeline::cluster_view::ClusterView;
 use crate::pipeline::health::Health;
 use crate::pipeline::peers::Peers;
+use client_tasks::ClientTasks;
 use leases::Leases;
 use v2::V2State;
-use websocket_tasks::WebSocketTasks;
 
 /// The identity of this member. It does not change while the member runs.
 #[derive(Debug, Clone, Copy)]
@@ -102,7 +102,7 @@ pub(crate) struct Server {
     pub(crate) backup_requests: Arc<backup_requests::BackupRequests>,
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) health: Arc<Health>,
-    pub(crate) websocket_tasks: Arc<WebSocketTasks>,
+    pub(crate) client_tasks: Arc<ClientTasks>,
 }
 
 impl Server {

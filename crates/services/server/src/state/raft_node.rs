@@ -1,6 +1,6 @@
 //! Proposes requests and waits for their outcome, confirms linearizable reads, and transfers leadership.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -40,6 +40,8 @@ pub(crate) struct Proposal<'a> {
     proposer: Proposer<'a>,
     /// The client's user, if its credentials have been verified already.
     identity: Option<Identity>,
+    /// See [`Proposal::while_wanted`].
+    interest: Option<&'a Weak<()>>,
 }
 
 /// Who proposes a request. Its entry says so, and permissions are checked accordingly.
@@ -56,17 +58,23 @@ enum Proposer<'a> {
 impl<'a> Proposal<'a> {
     /// A request of a client.
     pub(crate) fn of_client(credentials: &'a Credentials, op: Op) -> Self {
-        Self { op, proposer: Proposer::Client(credentials), identity: None }
+        Self { op, proposer: Proposer::Client(credentials), identity: None, interest: None }
     }
 
     /// A request that only the leader of `term` may make, such as the revocation of a lease that ran out on its clock.
     pub(crate) fn of_leader(term: raft::Term, op: Op) -> Self {
-        Self { op, proposer: Proposer::Leader(term), identity: None }
+        Self { op, proposer: Proposer::Leader(term), identity: None, interest: None }
     }
 
     /// Uses the result of an earlier [`Access::identify`], if there is one. Verifying a signed token is slow.
     pub(crate) fn identified_as(self, identity: Option<Identity>) -> Self {
         Self { identity, ..self }
+    }
+
+    /// Begins no attempt after `interest` is dropped. For a request that waits for its outcome even if its client leaves; others are
+    /// simply dropped with their call.
+    pub(crate) fn while_wanted(self, interest: Option<&'a Weak<()>>) -> Self {
+        Self { interest, ..self }
     }
 
     fn span(&self) -> Option<&'a otlp::Parent> {
@@ -80,7 +88,7 @@ impl<'a> Proposal<'a> {
 impl From<Op> for Proposal<'_> {
     /// A request of the member itself, which needs no permission.
     fn from(op: Op) -> Self {
-        Self { op, proposer: Proposer::Member, identity: None }
+        Self { op, proposer: Proposer::Member, identity: None, interest: None }
     }
 }
 
@@ -245,6 +253,9 @@ impl RaftNode {
                 } else {
                     refusal
                 };
+            }
+            if proposal.interest.is_some_and(|interest| interest.strong_count() == 0) {
+                break Refusal::Dropped;
             }
             let leader = self.status.leader();
             let mut waiting = self.pipeline.waiters.register(request_id, data.clone());
@@ -595,6 +606,25 @@ mod tests {
         assert!(tokio::time::timeout(wait, &mut read).await.is_err());
         receive(11, heartbeat()).await;
         assert!(tokio::time::timeout(wait, &mut read).await.is_err());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn proposal_whose_client_has_left_begins_no_attempt() {
+        let dir = tempfile::tempdir().unwrap();
+        let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+        let server = unconnected::server(&member);
+        let client = Arc::new(());
+        let interest = Arc::downgrade(&client);
+        let put = || {
+            let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+            server.raft.propose(Proposal::from(put).while_wanted(Some(&interest)))
+        };
+        assert_eq!(put().await.unwrap().revision, 2);
+        drop(client);
+        assert_eq!(put().await.unwrap_err(), Refusal::Dropped);
+        server.raft.linearizable().await.unwrap();
+        assert_eq!(server.storage.store.current_revision(), 2);
+        member.stop().await;
     }
 
     /// A change that waited here would be proposed after its check is out of date, or its caller has left.

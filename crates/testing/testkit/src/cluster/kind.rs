@@ -63,6 +63,12 @@ impl Kind {
         self.label == OURS || self.emulated.is_some()
     }
 
+    /// Returns true for etcd, whose cancelled `Lock` and `Campaign` calls can delete the key of a repeated call.
+    pub(super) fn is_careless_with_locks(&self) -> bool {
+        self.label == "real"
+            || embed::VERSIONS.iter().any(|version| self.label == embed::label(version))
+    }
+
     /// Whether it is etcd 3.6 or later.
     fn is_newer(&self) -> bool {
         embed::NEWER.iter().any(|version| self.label == embed::label(version))

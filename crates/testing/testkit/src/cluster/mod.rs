@@ -5,6 +5,7 @@
 //! - `disk` and `trace` make a member's writes fail, and `sync_delay` makes its syncs slow;
 //! - [`proxy`] stands in front of each member's peer port and can delay, limit, stall, drop or cut each direction of each link;
 //! - [`workload`] runs many clients that record their operations ([`history`]), and [`check`] verifies that record;
+//! - `locks` runs impatient clients of locks and elections, which check that they exclude each other;
 //! - [`Trial`] combines these: load on a cluster, then a quiet phase with all checks;
 //! - the runs: [`roll`], [`pairs`], [`snapshot`], [`learner`], [`faults`], [`failover`], [`tokens`], [`deploy`],
 //!   [`names`], [`restore`], [`soak`], [`upgrade`], [`v2`]; most of them take a [`Setup`].
@@ -20,6 +21,7 @@ pub mod faults;
 pub mod history;
 mod kind;
 pub mod learner;
+mod locks;
 mod members;
 pub mod names;
 mod namespace;

@@ -14,6 +14,7 @@ use proto::mvccpb::Event;
 
 use super::check::{Checker, Summary};
 use super::history::{Clock, History, Watch};
+use super::locks::LockClients;
 use super::members::{Cluster, HEALTHY_TIMEOUT, HashAt};
 use super::workload::{self, Workload};
 use crate::api::{Api, Request};
@@ -38,6 +39,9 @@ pub struct Trial {
     clock: Clock,
     round: u64,
     load: Option<Workload>,
+    lock_clients: Option<LockClients>,
+    /// Turns of the clients of locks so far.
+    turns: u64,
 }
 
 impl Trial {
@@ -52,12 +56,14 @@ impl Trial {
             clock: Clock::start(),
             round: 0,
             load: None,
+            lock_clients: None,
+            turns: 0,
         }
     }
 
     /// Counts of what was checked so far.
     pub fn summary(&self) -> Summary {
-        self.checker.summary()
+        Summary { lock_turns: self.turns, ..self.checker.summary() }
     }
 
     /// Starts the clients.
@@ -82,10 +88,28 @@ impl Trial {
         }
     }
 
+    /// Adds clients of locks and elections until [`Self::finish`], unless all members run etcd.
+    pub fn add_lock_clients(&mut self) {
+        let urls = self.lock_urls();
+        if !urls.is_empty() {
+            self.lock_clients = Some(LockClients::start(&mut self.random, &urls));
+        }
+    }
+
+    fn lock_urls(&self) -> Vec<String> {
+        let nodes = self.cluster.nodes().iter();
+        let voters = nodes.filter(|node| !node.is_removed && !node.is_learner);
+        let careful = voters.filter(|node| !node.kind.is_careless_with_locks());
+        careful.map(|node| node.client_url.clone()).collect()
+    }
+
     /// Tells the clients the current members.
     pub fn follow_members(&self) {
         if let Some(load) = &self.load {
             load.set_endpoints(self.endpoints());
+        }
+        if let Some(clients) = &self.lock_clients {
+            clients.set_urls(&self.lock_urls());
         }
     }
 
@@ -170,6 +194,9 @@ impl Trial {
         }
         load.quiet().await?;
         self.cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
+        if let Some(clients) = self.lock_clients.take() {
+            self.turns += clients.finish().await?;
+        }
         self.wait_leases_gone().await?;
         let drained = self.cluster.revision().await?;
         let mut history = load.finish(drained, HEALTHY_TIMEOUT).await?;

@@ -146,6 +146,21 @@ fn faults_lose_no_acknowledged_write() {
     });
 }
 
+#[test]
+fn lock_has_one_holder_although_its_clients_repeat_their_calls() {
+    with_setup(&[], |setup| async move {
+        let config = faults::Config {
+            cycles: common::number("RETCD_CYCLES", 4),
+            kinds: vec![Kind::parse("ours")?; 3],
+            faults: [&[Fault::StallLeader; 3][..], &[Fault::PauseFollower]].concat(),
+            is_verbose: true,
+        };
+        let report = faults::run(&setup, &config).await?;
+        assert!(report.checked.lock_turns > 0, "{report:?}");
+        Ok(())
+    });
+}
+
 /// Needs root, for network namespaces.
 #[test]
 fn deployment_of_the_documentation_works() {

@@ -158,28 +158,73 @@ async fn lock_call_that_is_cancelled_leaves_no_key() {
     server.member.stop().await;
 }
 
-/// Found by reading: a client that left right after its wait kept its key, so nobody could take the lock until the lease
-/// ended.
+/// Polls a call until its key is in the queue, and then no more, as on a member that is paused.
+async fn queue(server: &Server, call: impl Future + Unpin, keys: &[&str]) {
+    tokio::select! {
+        _ = call => panic!("the call has ended"),
+        () = server.until_keys(b"n/", keys) => {}
+    }
+}
+
+/// Waits until all earlier proposals are applied.
+async fn flush(server: &Server) {
+    server.unlock(b"other").await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn lock_candidate_dropped_after_its_wait_leaves_no_key() {
+async fn cancelled_call_keeps_the_key_that_its_repetition_has_returned() {
     let server = Server::start().await;
-    let revision = revision_of(server.lock("n", 0x1234).await.unwrap().header.as_ref());
-    let services = server.services.services().unwrap().internal();
-    let caller = Caller { services, metadata: MetadataMap::new(), client: OnBehalfOf::default() };
-    let candidate = || Candidate {
-        caller: caller.clone(),
-        prefix: prefix_of(b"n"),
-        key: "n/1234".into(),
-        revision,
-        deletes_key: false,
-    };
-    let (mut staying, mut leaving) = (candidate(), candidate());
-    staying.wait().await.unwrap();
-    leaving.wait().await.unwrap();
-    staying.keep_key();
-    assert_eq!(server.keys(b"n/").await, ["n/1234"]);
-    drop(leaving);
+    server.lock("n", 0x1234).await.unwrap();
+    let mut abandoned = Box::pin(server.lock("n", 0xff));
+    queue(&server, &mut abandoned, &["n/1234", "n/ff"]).await;
+    server.unlock(b"n/1234").await.unwrap();
+    assert_eq!(server.lock("n", 0xff).await.unwrap().key, "n/ff");
+    drop(abandoned);
+    flush(&server).await;
+    assert_eq!(server.keys(b"n/").await, ["n/ff"]);
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_call_with_a_lease_of_its_own_gives_up_even_its_turn() {
+    let server = Server::start().await;
+    server.lock("n", 0x1234).await.unwrap();
+    let mut abandoned = Box::pin(server.lock("n", 0));
+    tokio::select! {
+        _ = &mut abandoned => panic!("two holders"),
+        () = async { while server.keys(b"n/").await.len() < 2 { flush(&server).await } } => {}
+    }
+    server.unlock(b"n/1234").await.unwrap();
+    drop(abandoned);
     server.until_keys(b"n/", &[]).await;
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_leaves_the_queue_before_an_unlock_that_follows_at_once() {
+    let server = Server::start().await;
+    server.lock("n", 0x1234).await.unwrap();
+    let mut waiting = Box::pin(server.lock("n", 0xff));
+    queue(&server, &mut waiting, &["n/1234", "n/ff"]).await;
+    assert!(tokio::time::timeout(Duration::from_millis(200), waiting).await.is_err());
+    server.unlock(b"n/1234").await.unwrap();
+    server.until_keys(b"n/", &[]).await;
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_call_queues_again_when_the_cancelled_one_deletes_their_key() {
+    let server = Server::start().await;
+    server.lock("n", 0x1234).await.unwrap();
+    let mut abandoned = Box::pin(server.lock("n", 0xff));
+    queue(&server, &mut abandoned, &["n/1234", "n/ff"]).await;
+    let mut repeated = Box::pin(server.lock("n", 0xff));
+    assert!(tokio::time::timeout(Duration::from_millis(200), &mut repeated).await.is_err());
+    drop(abandoned);
+    server.until_keys(b"n/", &["n/1234"]).await;
+    queue(&server, &mut repeated, &["n/1234", "n/ff"]).await;
+    server.unlock(b"n/1234").await.unwrap();
+    assert_eq!(repeated.await.unwrap().key, "n/ff");
     server.member.stop().await;
 }
 

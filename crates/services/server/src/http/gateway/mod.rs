@@ -60,7 +60,7 @@ use responses::{Lines, Responses};
 use routes::Call;
 pub(crate) use websocket::is_asked_for as is_websocket_asked_for;
 
-use crate::state::websocket_tasks::WebSocketTasks;
+use crate::state::client_tasks::ClientTasks;
 
 use crate::access::ConnectionInfo;
 use crate::config::Config;
@@ -94,7 +94,7 @@ pub(crate) struct Gateway {
     /// Permits for concurrent calls.
     permits: Arc<Semaphore>,
     budget: Budget,
-    websocket_tasks: Arc<WebSocketTasks>,
+    client_tasks: Arc<ClientTasks>,
 }
 
 /// A stream that has sent its first response, failed, or ended.
@@ -113,7 +113,7 @@ impl Gateway {
         version: Version,
         config: &Config,
         budget: &Budget,
-        websocket_tasks: Arc<WebSocketTasks>,
+        client_tasks: Arc<ClientTasks>,
     ) -> Self {
         let streams = usize::try_from(config.max_concurrent_streams).unwrap_or(usize::MAX);
         Self {
@@ -125,7 +125,7 @@ impl Gateway {
             value_bytes_max: message_bytes_max.saturating_mul(2),
             permits: Arc::new(Semaphore::new(streams.min(Semaphore::MAX_PERMITS))),
             budget: budget.clone(),
-            websocket_tasks,
+            client_tasks,
         }
     }
 

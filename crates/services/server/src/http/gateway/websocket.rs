@@ -92,7 +92,7 @@ impl Gateway {
             answer.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, bearer);
         }
         let (gateway, path, socket) = (Arc::clone(self), path.to_owned(), accepted.socket);
-        self.websocket_tasks.spawn(async move {
+        self.client_tasks.spawn(async move {
             // Fails if the client has disconnected.
             if let Ok(socket) = socket.await {
                 gateway.converse(TokioIo::new(socket), &path, headers, head.extensions).await;

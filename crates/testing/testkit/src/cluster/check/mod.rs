@@ -37,6 +37,11 @@ pub use store::Store;
 /// Number of checks after which a write without a response is no longer expected: its request cannot be in progress any more.
 const UNKNOWN_CHECKS_MAX: u32 = 3;
 
+/// Returns true for the key of a lock. Members write those, and their clients check them.
+fn is_of_lock(event: &Event) -> bool {
+    event.kv.as_ref().is_some_and(|kv| kv.key.starts_with(super::locks::PREFIX.as_bytes()))
+}
+
 /// Counts of what was checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
@@ -60,6 +65,8 @@ pub struct Summary {
     pub leases_revoked: u64,
     /// Leases that ended early where that is tolerated.
     pub leases_cut_short: u64,
+    /// Times that a client held a lock or led an election, always alone.
+    pub lock_turns: u64,
     /// The last revision.
     pub revision: i64,
 }
@@ -189,7 +196,7 @@ impl Checker {
                 let before = self.state(&writer.action, revision - 1);
                 ensure!(*found == before, "{writer:?} should have found {before:?}");
             }
-        } else {
+        } else if !events.iter().all(is_of_lock) {
             self.end_lease(events, known, observed)?;
         }
         self.store.append(revision, events)

@@ -34,6 +34,7 @@ pub(super) struct CycleReport {
 pub(super) async fn run(trial: &mut Trial, fault: Fault) -> Result<CycleReport> {
     let health = trial.cluster.wait_healthy(HEALTHY_TIMEOUT).await?;
     trial.begin();
+    trial.add_lock_clients();
     trial.wait_operations(200).await?;
     let leader = trial.cluster.leader().await.unwrap_or(health.leader);
     let others: Vec<usize> =
