@@ -3,6 +3,9 @@
 //! A task does both, because the caller can be cancelled at any moment, even while the key is being created. Calls with the same name
 //! and lease share a key. It is deleted only if one of them created it, none has got the lock, and none still waits.
 //!
+//! Other clients and the server's lock service may use the same lease, unless it is a session's. The key of such a lease is deleted only
+//! while an older key exists, because one of them may hold the lock with it otherwise.
+//!
 //! If the creation had to be repeated, its original can arrive after the key is deleted. A task then looks for such a key until the lease ends.
 
 use std::collections::HashMap;
@@ -17,7 +20,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::concurrency::{first_of, revision_of};
-use crate::{Client, Code, CompareResult, Condition, Delete, Error, Get, Put, Result, Txn};
+use crate::{Client, Code, CompareResult, Condition, Delete, Error, Get, Keys, Put, Result, Txn};
 
 /// Time between two looks for a key that a late request may create.
 const LATE_KEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,8 +41,21 @@ impl Places {
     }
 }
 
+/// Who can compete with a lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lease {
+    /// Only this client, whose session has granted it.
+    OfSession(i64),
+    /// Anybody, because the caller has brought it.
+    Shared(i64),
+}
+
 #[derive(Default)]
 struct Place {
+    /// The prefix of all candidates' keys.
+    prefix: Vec<u8>,
+    /// Whether a candidate had a [`Lease::Shared`].
+    is_shared: bool,
     /// Whether each candidate has got the lock. The channel closes when it stops waiting.
     candidates: Vec<watch::Receiver<bool>>,
     /// The create revision of the key, if these candidates have created it and none has got the lock.
@@ -58,7 +74,7 @@ impl Place {
         if let Some((_, found)) = first_of(client.persist(|| client.get(key.clone())).await?) {
             if self.has_late_request && self.joined != Some(found.create_revision) {
                 // It has the value of an earlier call.
-                delete(client, key, found.create_revision).await?;
+                self.delete(client, key, found.create_revision).await?;
             } else {
                 return Ok(found.create_revision);
             }
@@ -89,19 +105,26 @@ impl Place {
             is_waiting
         });
         if let Some(created) = self.unclaimed.filter(|_| self.candidates.is_empty()) {
-            delete(client, key, created).await?;
+            self.delete(client, key, created).await?;
             self.unclaimed = None;
         }
         Ok(())
     }
-}
 
-async fn delete(client: &Client, key: &Bytes, created: i64) -> Result<()> {
-    let txn = Txn::new()
-        .when(Condition::create_revision(key, CompareResult::Equal, created))
-        .and_then(Delete::new(key));
-    let client = client.unobserved();
-    client.persist(|| client.txn(txn.clone().into())).await.map(drop)
+    /// Deletes the key with this create revision, unless another client may hold the lock with it.
+    async fn delete(&self, client: &Client, key: &Bytes, created: i64) -> Result<()> {
+        let mut txn = Txn::new()
+            .when(Condition::create_revision(key, CompareResult::Equal, created))
+            .and_then(Delete::new(key));
+        if self.is_shared {
+            let all = Keys::prefix(&self.prefix);
+            let none_is_older =
+                Condition::create_revision(all, CompareResult::Greater, created - 1);
+            txn = Txn::new().when(none_is_older).or_else(txn);
+        }
+        let client = client.unobserved();
+        client.persist(|| client.txn(txn.clone().into())).await.map(drop)
+    }
 }
 
 async fn delete_late_keys(
@@ -116,7 +139,7 @@ async fn delete_late_keys(
         let found = first_of(client.persist(|| client.get(key.clone())).await?)
             .map(|(_, kv)| kv.create_revision);
         if let Some(created) = found.filter(|_| found != place.joined) {
-            delete(&client, &key, created).await?;
+            place.delete(&client, &key, created).await?;
         }
     }
     Ok(())
@@ -136,14 +159,18 @@ impl Candidate {
     pub(crate) async fn join(
         client: &Client,
         name: &[u8],
-        lease: i64,
+        lease: Lease,
         value: Bytes,
     ) -> Result<Self> {
+        let is_shared = matches!(lease, Lease::Shared(_));
+        let (Lease::OfSession(lease) | Lease::Shared(lease)) = lease;
         let prefix = [name, b"/"].concat();
         let own = format!("{}{:x}", if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
         let key = Bytes::from([&prefix, own.as_bytes()].concat());
         let place = client.places().get(&key);
         let mut locked = Arc::clone(&place).lock_owned().await;
+        locked.prefix.clone_from(&prefix);
+        locked.is_shared |= is_shared;
         let ((has_lock, mut outcome), (report, joined)) =
             (watch::channel(false), oneshot::channel());
         let (client, own_key) = (client.without_time_limit(), key.clone());

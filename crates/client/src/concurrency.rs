@@ -22,7 +22,7 @@ use rpc::errors::Error as Etcd;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Code;
 
-use crate::candidate::{self, Candidate};
+use crate::candidate::{self, Candidate, Lease};
 use crate::lease::ASSUMED_TTL;
 use crate::{Client, Error, Get, Result, Watch, prefix_end};
 
@@ -57,10 +57,11 @@ impl Client {
     /// `None` as soon as the candidate's key is gone, for example because the lease has ended.
     ///
     /// The caller has to renew the lease meanwhile, and revokes it to release the lock; [`Lock`](crate::Lock) does both. The wait outlasts
-    /// outages and the client's timeout, but not its deadline. If it fails or is cancelled, the key is deleted in the background.
+    /// outages and the client's timeout, but not its deadline. If it fails or is cancelled, it leaves the queue in the background.
+    /// A key that is the oldest by then stays, because another client may hold the lock with this lease: repeat the call, or revoke the lease.
     pub async fn acquire(&self, name: &[u8], lease: i64, value: Bytes) -> Result<Option<Held>> {
         let waiting = async {
-            let candidate = Candidate::join(self, name, lease, value).await?;
+            let candidate = Candidate::join(self, name, Lease::Shared(lease), value).await?;
             Ok(self.take_turn(&candidate, Contention::Wait).await?.inspect(|_| candidate.keep()))
         };
         self.clone().with_timeout(None).in_time(waiting).await

@@ -14,7 +14,7 @@ use crate::error::Result;
 
 impl Client {
     /// Waits for a lock, and holds it until its key is deleted or the lease expires. Dropping the future gives up
-    /// the place in the queue.
+    /// the place in the queue, unless its turn has come: then repeat the call, or revoke the lease.
     pub async fn lock(&self, name: impl Into<Bytes>, lease: i64) -> Result<LockResponse> {
         let request = LockRequest { name: name.into(), lease };
         call!(self, NonRepeatable, LockClient::lock, request).await
@@ -26,7 +26,7 @@ impl Client {
         call!(self, NonRepeatable, LockClient::unlock, request).await
     }
 
-    /// Waits until this candidate is the leader. Dropping the future withdraws the candidate.
+    /// Waits until this candidate is the leader. Dropping the future withdraws the candidate, as with [`Client::lock`].
     pub async fn campaign(
         &self,
         name: impl Into<Bytes>,

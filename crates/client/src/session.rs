@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::candidate::Candidate;
+use crate::candidate::{Candidate, Lease};
 use crate::concurrency::Contention;
 use crate::lease::lease_not_found;
 use crate::{Client, Condition, Held, Put, Result, Txn};
@@ -85,7 +85,7 @@ impl Session {
         })
     }
 
-    /// Returns the lease's ID, for [`Put::lease`].
+    /// Returns the lease's ID, for [`Put::lease`]. Do not take a lock with it elsewhere that this session also competes for.
     pub fn lease(&self) -> i64 {
         self.lease
     }
@@ -130,7 +130,8 @@ impl Session {
         value: Bytes,
         contention: Contention,
     ) -> Result<Option<(Held, i64)>> {
-        let candidate = Candidate::join(&self.client, name, self.lease, value).await?;
+        let candidate =
+            Candidate::join(&self.client, name, Lease::OfSession(self.lease), value).await?;
         let held = self.client.take_turn(&candidate, contention).await?;
         // A lease can outlast an outage during the wait. Its next renewal shows for how long the lock is safe.
         if held.is_some()

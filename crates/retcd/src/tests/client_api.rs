@@ -257,3 +257,36 @@ async fn leaders_include_those_that_have_resigned_before_the_next_call() {
         assert_eq!(timeout(TIMEOUT, leaders.next()).await.unwrap().unwrap().kvs[0].value, name);
     }
 }
+
+#[tokio::test]
+async fn cancelled_acquire_keeps_the_key_with_which_another_client_holds_the_lock() {
+    let member = ready(Member::builder()).await;
+    let (first, second) = (connect(&member).await, connect(&member).await);
+    let lease = first.lease_grant(600, 0).await.unwrap().id;
+    let has_keys = async |count| {
+        while second.execute(Get::new(Keys::prefix("lock/"))).await.unwrap().count != count {}
+    };
+    let holder = Lock::acquire(&second, "lock", TTL).await.unwrap();
+    let acquire = || Box::pin(first.acquire(b"lock", lease, "".into()));
+    let queue = async |waiting: &mut _| {
+        tokio::select! {
+            _ = waiting => panic!("two holders"),
+            () = has_keys(2) => {}
+        }
+    };
+    // A waiter leaves the queue.
+    let mut waiting = acquire();
+    queue(&mut waiting).await;
+    drop(waiting);
+    timeout(TIMEOUT, has_keys(1)).await.unwrap();
+
+    let mut abandoned = acquire();
+    queue(&mut abandoned).await;
+    holder.release().await.unwrap();
+    let held = second.acquire(b"lock", lease, "".into()).await.unwrap().unwrap();
+    let index = second.status().await.unwrap().raft_applied_index;
+    drop(abandoned);
+    let cleaned_up = async { while second.status().await.unwrap().raft_applied_index == index {} };
+    timeout(TIMEOUT, cleaned_up).await.unwrap();
+    assert_eq!(second.get(held.key).await.unwrap().count, 1);
+}

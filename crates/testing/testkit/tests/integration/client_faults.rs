@@ -517,7 +517,6 @@ async fn late_request_does_not_bring_back_the_key_of_a_released_lock() {
     let site = Site::start(&programs::ours().unwrap().etcd, 1).await;
     let (direct, target) = (site.connect().await.0, site.members[0].endpoint());
     direct.auth_disable(Default::default()).await.unwrap();
-    let lease = direct.lease_grant(600, 0).await.unwrap().id;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let candidate = async {
         let client = Client::connect(
@@ -526,7 +525,8 @@ async fn late_request_does_not_bring_back_the_key_of_a_released_lock() {
         )
         .await
         .unwrap();
-        client.acquire(b"lock", lease, "late value".into()).await.unwrap().unwrap()
+        let session = Session::open(&client, Duration::from_secs(600)).await.unwrap();
+        (session.acquire(b"lock", "late value".into()).await.unwrap().unwrap(), session)
     };
     let link = watch::Sender::new(Link::Up);
     let network = async {
@@ -537,7 +537,7 @@ async fn late_request_does_not_bring_back_the_key_of_a_released_lock() {
         tokio::spawn(relay(listener.accept().await.unwrap().0, target.clone(), link.subscribe()));
         (far, request)
     };
-    let (held, (mut far, request)) =
+    let ((held, _session), (mut far, request)) =
         timeout(TIMEOUT, async { tokio::join!(candidate, network) }).await.unwrap();
     direct.delete(held.key.clone()).await.unwrap();
     let mut watch = direct.execute(WatchKeys::new(held.key)).await.unwrap();
