@@ -130,6 +130,8 @@ impl Members {
             ConfChangeType::ConfChangeAddLearnerNode => {
                 self.current.insert(change.node_id, MemberKind::Learner);
             }
+            // The state machine refuses this.
+            ConfChangeType::ConfChangeRemoveNode if self.is_only_voter(change.node_id) => {}
             ConfChangeType::ConfChangeRemoveNode => {
                 if self.current.remove(&change.node_id).is_some() {
                     self.removed.insert(change.node_id);

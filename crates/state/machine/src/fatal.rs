@@ -45,12 +45,6 @@ pub enum Fatal {
         /// This member's version.
         own: Version,
     },
-    /// The conf change would remove the last voter.
-    #[error("entry {index}: the conf change leaves the cluster without a voter")]
-    NoVoters {
-        /// Index of the entry.
-        index: u64,
-    },
     /// The store's data cannot be read.
     #[error(transparent)]
     Storage(#[from] mvcc::StorageError),

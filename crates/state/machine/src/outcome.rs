@@ -160,6 +160,9 @@ pub enum RequestError {
     /// The cluster has the maximum number of learners (`TooManyLearners`).
     #[error("too many learners")]
     TooManyLearners,
+    /// The change would leave the cluster without a voter (`MemberNotEnoughStarted`).
+    #[error("the last voter cannot be removed")]
+    LastVoter,
     /// A member that no longer belongs to the cluster published its attributes. No client waits for this error.
     #[error("the publishing member is unknown")]
     UnknownPublisher,

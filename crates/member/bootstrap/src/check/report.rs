@@ -292,7 +292,6 @@ fn kind_of(error: &Error) -> Kind {
             Fatal::Entry { .. } | Fatal::OutOfOrder { .. } => Kind::Log,
             Fatal::V2Request { .. } => Kind::V2Data,
             Fatal::ClusterVersion { .. } => Kind::Version,
-            Fatal::NoVoters { .. } => Kind::Membership,
             Fatal::Storage(error) => kind_of_storage(error),
             Fatal::Backend(error) => kind_of_backend(error),
             Fatal::Open(error) => kind_of_open(error),

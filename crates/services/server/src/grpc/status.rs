@@ -53,6 +53,7 @@ fn of_request(error: &RequestError) -> Status {
         RequestError::MemberNotFound | RequestError::MemberRemoved => Error::MemberNotFound.into(),
         RequestError::MemberNotLearner => Error::MemberNotLearner.into(),
         RequestError::TooManyLearners => Error::TooManyLearners.into(),
+        RequestError::LastVoter => Error::MemberNotEnoughStarted.into(),
         RequestError::Auth(error) => of_auth(*error),
         RequestError::UnknownPublisher | RequestError::Unsupported => {
             Status::new(Code::Unknown, error.to_string())

@@ -28,7 +28,7 @@ use super::forward::{self, ForwardError};
 use super::{ApplyTimeout, peer_status, wait_for_apply};
 use crate::config::Url;
 use crate::state::{RaftNode, Refusal, Server};
-use checks::{HEALTHY_AFTER, ReconfigView, check_caught_up};
+use checks::{HEALTHY_AFTER, ReconfigView, check_caught_up, check_voter_remains};
 
 /// How often the leader checks again whether a learner has caught up, one heartbeat apart, before it refuses to promote it.
 const CATCH_UP_RETRIES: usize = 5;
@@ -128,7 +128,10 @@ pub(crate) async fn add(
 
 /// Removes a member.
 pub(crate) async fn remove(server: &Arc<Server>, id: u64) -> Result<Vec<Member>, MembershipError> {
-    let prepare = || check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new());
+    let prepare = || {
+        check_voter_remains(&server.cluster.get().membership, id)?;
+        check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new())
+    };
     // Only the intact member serves while the others are quarantined, so it gets the request for its own removal.
     if id == server.local.member_id.0 && !server.storage.has_wrong_checksum() {
         prepare()?;

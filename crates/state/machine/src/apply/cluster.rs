@@ -190,14 +190,17 @@ impl Machine {
             Some(rows) => rows.effective_change(decoded, &self.membership, &learners),
             None => self.refused_learners.effective_change(decoded, &self.membership),
         };
-        if let Err(refused) = self.membership.validate(&decoded, &rules) {
+        // etcd panics at the removal of the last voter, and at each later start. So no member has applied one, and all may refuse it.
+        let accepted = self.membership.validate(&decoded, &rules).and_then(|()| {
+            conf_state::apply(&mut self.conf_state, change)
+                .map_err(|conf_state::NoVoters| RequestError::LastVoter)
+        });
+        if let Err(refused) = accepted {
             self.refused_learners.record(decoded, &refused);
             applied.effects.push(without_effect());
             applied.outcome = entry.is_new.then_some(Err(refused));
             return Ok(());
         }
-        conf_state::apply(&mut self.conf_state, change)
-            .map_err(|conf_state::NoVoters| Fatal::NoVoters { index: entry.index })?;
         applied.effects.push(Effect::ConfChange(change.clone()));
         if let Change::Promote(id) = decoded
             && !entry.is_new

@@ -401,8 +401,10 @@ fn conf_change_updates_raft_peers_and_rows() {
     assert_eq!(fixture.rows(&[Bucket::MembersRemoved]), "members_removed\t5\tremoved\n");
     let applied = fixture.apply(Payload::ConfChange(remove(5)));
     assert_eq!(applied.outcome, Some(Err(RequestError::MemberRemoved)));
-    let error = fixture.try_apply(Payload::ConfChange(remove(MEMBER))).unwrap_err();
-    assert!(matches!(error, Fatal::NoVoters { .. }), "{error}");
+    let applied = fixture.apply(Payload::ConfChange(remove(MEMBER)));
+    assert_eq!(applied.outcome, Some(Err(RequestError::LastVoter)));
+    assert!(matches!(&applied.effects[..], [Effect::ConfChange(change)] if change.node_id == 0));
+    assert_eq!(fixture.machine.conf_state().voters, [MEMBER]);
 }
 
 #[test]

@@ -84,6 +84,12 @@ impl ReconfigView<'_> {
     }
 }
 
+/// Refuses to remove the last voter, also without the strict check. Members that run etcd could never start again with that entry.
+pub(super) fn check_voter_remains(membership: &Membership, id: u64) -> Result<(), MembershipError> {
+    let has_other = membership.members().any(|member| !member.is_learner && member.id != id);
+    if has_other { Ok(()) } else { Err(MembershipError::NotEnoughStarted) }
+}
+
 /// A member that has never started has not published its name.
 fn is_started(member: &Member) -> bool {
     !member.name.is_empty()

@@ -324,3 +324,30 @@ fn peer_urls_keep_their_order() {
     assert_eq!(PeerUrls::parse(&texts).unwrap().0, texts);
     assert_eq!(PeerUrls::parse(&[]).unwrap_err(), MembershipError::InvalidUrls);
 }
+
+#[tokio::test]
+async fn last_voter_is_not_removed_without_the_strict_check_or_by_an_entry_in_the_log() {
+    let _watchdog = testenv::watchdog();
+    let dir = tempfile::tempdir().unwrap();
+    let config = Config { strict_reconfig_check: false, ..patient_config(&dir) };
+    let (member, _) = unconnected::start(config.clone()).await;
+    let server = unconnected::server(&member);
+    let own = server.local.member_id.0;
+    add(server, PeerUrls(socket_url(&dir, "learner")), true).await.unwrap();
+    server.raft.linearizable().await.unwrap();
+    let commit = server.raft.status.commit();
+    assert_eq!(remove(server, own).await, Err(MembershipError::NotEnoughStarted));
+    assert_eq!(server.raft.status.commit(), commit, "it was proposed");
+
+    // As etcd and earlier releases have proposed it.
+    let removal = || server.raft.propose_conf_change(ConfChangeKind::RemoveNode, own, Vec::new());
+    let mut refusal = Refusal::Dropped;
+    while refusal == Refusal::Dropped {
+        refusal = removal().await.unwrap_err();
+    }
+    assert_eq!(refusal, RequestError::LastVoter.into());
+    member.abort().await;
+    let (member, _) = unconnected::start(config).await;
+    assert_eq!(list(unconnected::server(&member)).len(), 2);
+    member.abort().await;
+}
