@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::StatusCode;
 use machine::Version;
 use prost::Message as _;
 use proto::etcdserverpb::{LeaseKeepAliveResponse, LeaseTimeToLiveResponse};
 use proto::leasepb::LeaseInternalResponse;
 use serde::Deserialize;
 
-use super::MemberRow;
+use super::{Answer, MemberRow};
 
 /// Decodes the response to `/members` and `/members/promote/…`.
 ///
@@ -40,16 +41,25 @@ pub fn server_version(body: &[u8]) -> Option<Version> {
     Version::parse(&versions.etcdserver?)
 }
 
-/// Returns the time to live in seconds from the response to `/leases`.
+/// Returns the time to live in seconds from the response to `/leases` for the lease `id`.
 #[must_use]
-pub fn renewed(body: Bytes) -> Option<i64> {
-    LeaseKeepAliveResponse::decode(body).ok().map(|response| response.ttl)
+pub fn renewed(id: i64, body: Bytes) -> Option<i64> {
+    let response = LeaseKeepAliveResponse::decode(body).ok()?;
+    (response.id == id).then_some(response.ttl)
 }
 
-/// Decodes the response to `/leases/internal`.
+/// Decodes the response to `/leases/internal` for the lease `id`.
 #[must_use]
-pub fn time_to_live(body: Bytes) -> Option<LeaseTimeToLiveResponse> {
-    LeaseInternalResponse::decode(body).ok()?.lease_time_to_live_response
+pub fn time_to_live(id: i64, body: Bytes) -> Option<LeaseTimeToLiveResponse> {
+    let response = LeaseInternalResponse::decode(body).ok()?.lease_time_to_live_response?;
+    (response.id == id).then_some(response)
+}
+
+/// Returns true if the response to `/leases` or `/leases/internal` says that the lease does not exist. The status alone could be any
+/// web server's, and these responses have no cluster id.
+#[must_use]
+pub fn is_lease_gone(response: &Answer) -> bool {
+    response.status == StatusCode::NOT_FOUND && response.body.trim_ascii() == b"lease not found"
 }
 
 /// A member's answer to a request for its hash at a revision.

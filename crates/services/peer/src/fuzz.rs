@@ -117,8 +117,8 @@ pub fn peer_answers(bytes: &[u8]) {
     let probed = answers::probed(&bytes);
     assert!(probed.is_none_or(|at| at.as_secs() < 400_000_000_000), "a year of four digits");
     // These only have to return.
-    let _ = answers::renewed(bytes.clone());
-    let _ = answers::time_to_live(bytes.clone());
+    let _ = answers::renewed(1, bytes.clone());
+    let _ = answers::time_to_live(1, bytes.clone());
     let _ = requests::lease_to_renew(bytes.clone());
     let _ = requests::time_to_live_request(bytes.clone());
     let _ = crate::renewals::decode(&bytes);

@@ -95,10 +95,10 @@ impl Identity {
         }
     }
 
-    /// Returns true if the caller belongs to this cluster. Every etcd member sends its cluster id, so a missing header does
-    /// not match.
-    pub(crate) fn is_same_cluster(&self, caller: &HeaderMap) -> bool {
-        text(caller, &CLUSTER_ID) == Some(self.cluster_id.to_string().as_str())
+    /// Returns true if a request or a response below `/raft` is from a member of this cluster. Every etcd member sends its cluster id,
+    /// so a missing header does not match.
+    pub(crate) fn is_same_cluster(&self, headers: &HeaderMap) -> bool {
+        text(headers, &CLUSTER_ID) == Some(self.cluster_id.to_string().as_str())
     }
 
     /// Returns true if a member with these response headers supports this member's streams. All newer versions do.

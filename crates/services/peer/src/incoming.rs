@@ -49,6 +49,8 @@ enum AskError {
     Request(#[from] http::Error),
     #[error("the member has been permanently removed from the cluster")]
     Removed,
+    #[error("the response with http status {0} is not from a member of this cluster")]
+    Foreign(StatusCode),
     #[error("unsupported stream type")]
     NoStreams,
     #[error("failed to find remote peer in cluster")]
@@ -151,6 +153,14 @@ impl Incoming {
             return Err(AskError::NotAdmitted);
         }
         let (head, body) = response.into_parts();
+        // Another program may have the peer's address, or stand in front of it. Members of other clusters explain their refusal.
+        if !self.shared.identity.is_same_cluster(&head.headers)
+            && head.status != StatusCode::PRECONDITION_FAILED
+        {
+            let error = AskError::Foreign(head.status);
+            forwarding.report_failure(&error.to_string());
+            return Err(error);
+        }
         let stream = Stream { socket, body, forwarding };
         if !self.shared.identity.is_streaming(&head.headers) {
             return Err(AskError::NoStreams);

@@ -32,6 +32,7 @@
 //! Invariants
 //! - each message goes to a single channel; on a stream, messages of a kind keep their order;
 //! - a message is sent at most once, and [`Host::not_sent`] gets only those that were never written to a socket;
+//! - a response below `/raft` counts only if it has this cluster's id, because any program may answer at a peer's address;
 //! - a stream that this member writes has at most one connection: a newer one ends the older;
 //! - a received database gets its final name only when it is durable, and raft gets no snapshot without its database;
 //! - strangers can use only bounded resources: connections, those of them without a request yet, the time for a request to
@@ -142,7 +143,7 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     }
     /// Returns true if that member was removed from the cluster.
     fn is_removed(&self, id: u64) -> bool;
-    /// Called when a peer says that this member was removed from the cluster. This member must then stop.
+    /// Called when a member of this cluster says that this member was removed from it. This member must then stop.
     fn removed_from_cluster(&self, told_by: u64);
 }
 

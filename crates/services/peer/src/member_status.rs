@@ -13,7 +13,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Asks the member of this cluster that has this URL.
 pub async fn ask_status(client: &PeerClient, url: &str, cluster_id: ids::ClusterId) -> PeerStatus {
     match client.get(url, STATUS_PATH, TIMEOUT).await {
-        Ok(response) if response.status == StatusCode::NOT_FOUND => return PeerStatus::Unsupported,
+        // etcd does not have this path, but neither does any other server at the address of a member that is down.
+        Ok(response) if response.status == StatusCode::NOT_FOUND => {
+            let members = client.get(url, "/members", TIMEOUT).await;
+            if members.is_ok_and(|members| members.cluster_id() == Some(cluster_id)) {
+                return PeerStatus::Unsupported;
+            }
+            tracing::debug!(url, "the response to a status request is not from a member");
+        }
         Ok(response) => {
             if response.status == StatusCode::OK
                 && response.cluster_id() == Some(cluster_id)

@@ -10,7 +10,7 @@ use super::client::{Answer, CallError, Question};
 use super::queue::Queue;
 use super::status::Status;
 use super::urls::Urls;
-use super::{Shared, Timeouts, report_unsent};
+use super::{Identity, Shared, Timeouts, report_unsent};
 
 /// Concurrent requests to a peer, as in etcd.
 pub(crate) const SENDERS: usize = 4;
@@ -31,8 +31,8 @@ pub(crate) struct Sender {
 pub(crate) enum PostError {
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("the member has been permanently removed from the cluster")]
-    Removed,
+    #[error("the response with http status {0} is not from a member of this cluster")]
+    Foreign(StatusCode),
     #[error("unexpected http status {status}: {text}")]
     Refused {
         /// Status of the response.
@@ -58,11 +58,9 @@ impl Sender {
             self.status.figures().send_failures.count();
             self.status.failed("pipeline", "write", &error);
             self.shared.host.unreachable(message.to);
-            match error {
-                // After any other error, the peer may have the message.
-                PostError::Call(CallError::Dial(_)) => report_unsent(&*self.shared.host, [message]),
-                PostError::Removed => self.shared.host.removed_from_cluster(message.to.0),
-                PostError::Call(_) | PostError::Refused { .. } => {}
+            // After any other error, the peer may have the message.
+            if let PostError::Call(CallError::Dial(_)) = error {
+                report_unsent(&*self.shared.host, [message]);
             }
         }
     }
@@ -76,18 +74,18 @@ impl Sender {
         // Messages have a few MiB at most, and a peer answers as soon as raft has the message. etcd sets no limit here, so it
         // hangs until the operating system gives up a dead connection.
         let Timeouts { read, write } = self.shared.options.dialler.timeouts;
-        check(&self.shared.client.call(url, question, write + read).await?)
+        check(&self.shared.identity, &self.shared.client.call(url, question, write + read).await?)
     }
 }
 
 /// Checks the response to a POST of a message or snapshot.
-pub(crate) fn check(answer: &Answer) -> Result<(), PostError> {
-    match answer.status {
-        StatusCode::OK | StatusCode::NO_CONTENT => Ok(()),
-        StatusCode::FORBIDDEN => Err(PostError::Removed),
-        status => {
-            let text = String::from_utf8_lossy(&answer.body).trim().to_owned();
-            Err(PostError::Refused { status, text })
-        }
+///
+/// Differs from etcd, which stops at status 403. No member sends that, but proxies do. A member learns of its removal in `incoming`.
+pub(crate) fn check(identity: &Identity, answer: &Answer) -> Result<(), PostError> {
+    let status = answer.status;
+    if !matches!(status, StatusCode::OK | StatusCode::NO_CONTENT) {
+        let text = String::from_utf8_lossy(&answer.body).trim().to_owned();
+        return Err(PostError::Refused { status, text });
     }
+    if identity.is_same_cluster(&answer.headers) { Ok(()) } else { Err(PostError::Foreign(status)) }
 }

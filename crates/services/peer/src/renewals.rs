@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
+use lease::MAX_TTL;
 use locks::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -124,7 +125,8 @@ impl Renewals {
         let response = self.client.call(url, request, limit).await.ok();
         let response = response.filter(|response| response.status == StatusCode::OK);
         match response.and_then(|response| decode(&response.body)) {
-            Some(ttls) if ttls.len() == batch.len() => {
+            // Text from another server can have the right length too.
+            Some(ttls) if ttls.len() == batch.len() && ttls.iter().all(|ttl| *ttl <= MAX_TTL) => {
                 for ((_, caller), ttl) in batch.into_iter().zip(ttls) {
                     // A caller that has gone needs no response.
                     let _ = caller.send(ttl);

@@ -118,13 +118,8 @@ impl Sending {
                     error = %error,
                     "failed to send database snapshot"
                 );
-                match error {
-                    PostError::Removed => self.shared.host.removed_from_cluster(to.0),
-                    // A proxy that passes all other requests may still limit the size or duration of an upload.
-                    PostError::Call(_) | PostError::Refused { .. } => {
-                        self.shared.client.avoid_proxy(&url, "failed to send a snapshot");
-                    }
-                }
+                // A proxy that passes all other requests may still limit the size or duration of an upload.
+                self.shared.client.avoid_proxy(&url, "failed to send a snapshot");
             }
         }
     }
@@ -161,7 +156,7 @@ impl Sending {
             limit = stalled(progressed, stall_limit, answer_limit) => return Err(CallError::TimedOut(limit).into()),
         };
         let read = timeout(ANSWER_BODY_LIMIT, client.read(url, response, connection)).await;
-        check(&read.map_err(|_| CallError::TimedOut(ANSWER_BODY_LIMIT))??)
+        check(&self.shared.identity, &read.map_err(|_| CallError::TimedOut(ANSWER_BODY_LIMIT))??)
     }
 }
 

@@ -6,6 +6,7 @@
 //! - [`lines`], [`connect`] and [`accept`] give blocking pipes and sockets a deadline, and [`watchdog`] a whole test.
 //! - [`wait_until`] waits for a condition.
 //! - [`reserve_address`] returns a loopback port that no other process gets.
+//! - [`Stranger`] answers at a member's address with every status.
 //! - [`count()`] chooses between the short and the long form of a test.
 //! - [`check_reference_page`] compares a generated page of the manual with the code.
 //!
@@ -29,6 +30,7 @@ mod process;
 mod reference;
 #[cfg(target_os = "linux")]
 mod socket;
+mod stranger;
 
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -46,6 +48,7 @@ pub use process::{Process, Spawner, show_logs_on_error};
 pub use reference::check_reference_page;
 #[cfg(target_os = "linux")]
 pub use socket::{accept, connect, connect_unix};
+pub use stranger::Stranger;
 
 /// Returns the value of a series, such as `name{label="value"}`, in a page of Prometheus metrics.
 #[must_use]

@@ -67,7 +67,7 @@ pub enum Wait {
     Dialled(ClusterId),
     #[error(
         "no running cluster was found, and {0} has data from an earlier membership. Start the other members. If they are lost, run \
-         `etcdutl recover` on that data, or move it out of the data directory to allow a new, empty cluster"
+         `etcdutl recover` on that data"
     )]
     OldData(String),
     #[error(

@@ -203,8 +203,9 @@ async fn peer_connection_that_is_silent_is_closed() {
         loop {
             let (mut stream, _) = silent.accept().await.unwrap();
             calls.fetch_add(1, Ordering::SeqCst);
-            let head =
-                "HTTP/1.1 200 OK\r\nX-Server-Version: 3.5.30\r\nTransfer-Encoding: chunked\r\n\r\n";
+            let head = format!(
+                "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: {CLUSTER:x}\r\nX-Server-Version: 3.5.30\r\nTransfer-Encoding: chunked\r\n\r\n"
+            );
             if answering.load(Ordering::SeqCst) {
                 // The client may have given up in the meantime; it then dials again.
                 let _ = stream.write_all(head.as_bytes()).await;

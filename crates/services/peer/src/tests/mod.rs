@@ -7,6 +7,7 @@ mod probing;
 mod proxied;
 mod real;
 mod snapshots;
+mod strangers;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

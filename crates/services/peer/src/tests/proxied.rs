@@ -96,6 +96,10 @@ async fn peer_is_dialled_directly_if_the_proxy_cannot_stream() {
     tokio::join!(
         check(""),
         check("HTTP/1.1 200 OK\r\nX-Server-Version: 3.5.30\r\nTransfer-Encoding: chunked\r\n\r\n"),
+        // It passes on the member's head, and buffers the body.
+        check(
+            "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: 49d379cbf559ade7\r\nX-Server-Version: 3.5.30\r\nTransfer-Encoding: chunked\r\n\r\n"
+        ),
         check("HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n"),
         check("HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"),
     );

@@ -28,6 +28,7 @@ use crate::access::{Credentials, Identity};
 use crate::observe::traces;
 use crate::ops::leases;
 use crate::state::Server;
+use crate::state::leases::RenewalLane;
 
 pub(super) async fn lease_grant(
     call: &Call,
@@ -46,11 +47,13 @@ pub(super) async fn lease_revoke(
 
 pub(super) fn lease_keep_alive(call: &Call, requests: Streaming<LeaseKeepAliveRequest>) -> Body {
     let (server, credentials) = (Arc::clone(call.server()), call.lasting_credentials());
+    let lane = Arc::new(RenewalLane::default());
     let renewals = requests.map(move |request| {
         let (server, credentials) = (Arc::clone(&server), credentials.clone());
+        let lane = Arc::clone(&lane);
         async move {
             let id = LeaseId(request.map_err(grpc_go_errors::translate)?.id);
-            keep_alive(&server, &credentials, id).await
+            keep_alive(&server, &credentials, id, &lane).await
         }
     });
     let responses = Pipelined::new(renewals, Arc::clone(&call.server().leases.pipelined));
@@ -91,12 +94,13 @@ async fn keep_alive(
     server: &Server,
     credentials: &Credentials,
     id: LeaseId,
+    lane: &RenewalLane,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let _span = traces::lease_renew(credentials.span.as_ref(), id.0);
     check_renewal(server, credentials, id).await.map_err(status::of_auth)?;
     // Taken before the renewal, so that its revision is never ahead of what the renewal saw.
     let header = Some(server.header(0));
-    let ttl = leases::renew(server, id).await?.unwrap_or(0);
+    let ttl = leases::renew(server, id, lane).await?.unwrap_or(0);
     Ok(LeaseKeepAliveResponse { header, id: id.0, ttl })
 }
 

@@ -36,6 +36,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use self::record::Record;
+pub(super) use self::record::RecordLock;
 use super::ask_peers::Verdict;
 use super::bootstrap::{self, StartError};
 use super::joining::{self, Joining};
@@ -96,13 +97,14 @@ pub(super) async fn rejoin(
     if config.force_new_cluster
         || config.initial_cluster.iter().all(|(name, _)| *name == config.name)
         || settings.check_member(config).is_err()
-        || with_files(config, record::read).await? == Some(Record::Removed)
+        || (!settings.after_removal
+            && matches!(with_files(config, record::read).await?, Some(Record::Removed { .. })))
     {
         return Ok(None);
     }
     tracing::warn!("auto-join: this member replaces itself as soon as the others have a quorum");
     // Like a removed member, it moves its data aside, and never bootstraps.
-    enter(config, &settings, Some(Record::Removed), tls, listeners, probes).await
+    enter(config, &settings, Some(Record::REMOVED), tls, listeners, probes).await
 }
 
 /// Waits until the member has joined or may bootstrap, and records which. Returns the same as [`prepare`].
@@ -190,7 +192,12 @@ pub async fn ask_auto_join(
 }
 
 /// Completes the work that the record names: waits until the member has started, and promotes it if it joined as a learner.
-pub(super) async fn finish(server: Arc<Server>, config: Config, dialler: Dialler) {
+pub(super) async fn finish(
+    server: Arc<Server>,
+    config: Config,
+    dialler: Dialler,
+    lock: RecordLock,
+) {
     let config = &config;
     let finished = async {
         // Whatever the record says, it is about the old cluster.
@@ -201,7 +208,16 @@ pub(super) async fn finish(server: Arc<Server>, config: Config, dialler: Dialler
         let Some(settings) = &config.auto_join else { return Ok(()) };
         match with_files(config, record::read).await? {
             None => {}
-            Some(Record::Removed) => return Ok(()),
+            Some(Record::Removed { is_confirmed: true }) => return Ok(()),
+            // This record may have replaced that of a learner.
+            Some(Record::Removed { is_confirmed: false }) => {
+                let mut requests = Requests::new(config, settings, &dialler);
+                if !is_still_member(&server, &mut requests).await
+                    || !promote(&server, requests).await
+                {
+                    return Ok(());
+                }
+            }
             Some(Record::Learner { id, is_replacement }) if id == server.local.member_id.0 => {
                 let is_counted = is_replacement && config.auto_join_replace_interval.is_some();
                 server.jobs.send_modify(|jobs| jobs.is_recent_replacement = is_counted);
@@ -216,7 +232,7 @@ pub(super) async fn finish(server: Arc<Server>, config: Config, dialler: Dialler
             }
         }
         with_files(config, after_reset::clear).await?;
-        with_files(config, record::clear_unless_removed).await
+        with_files(config, move |config| lock.clear_unless_removed(config)).await
     };
     if let Err::<(), StartError>(error) = finished.await {
         tracing::error!(
@@ -250,9 +266,9 @@ pub(super) async fn watch_initial_cluster(server: Arc<Server>, config: Config) {
 }
 
 /// Records that the member was removed, and says what its next start does.
-pub(super) async fn record_removal(config: &Config) {
+pub(super) async fn record_removal(config: &Config, lock: RecordLock) {
     let Some(settings) = &config.auto_join else { return };
-    if let Err(error) = with_files(config, |config| record::write(config, &Record::Removed)).await {
+    if let Err(error) = with_files(config, move |config| lock.write_removed(config)).await {
         tracing::error!(?error, "auto-join: failed to record the removal");
     }
     if settings.after_removal {
@@ -269,7 +285,7 @@ pub(super) async fn record_removal(config: &Config) {
 
 /// Returns true if a member with a WAL gives up its data and joins again.
 fn rejoins(config: &Config, settings: &AutoJoin, record: Option<&Record>) -> bool {
-    record == Some(&Record::Removed)
+    record == Some(&Record::REMOVED)
         && settings.after_removal
         && !config.force_new_cluster
         && settings.check_member(config).is_ok()
@@ -314,7 +330,7 @@ impl<'a> Newcomer<'a> {
             source: io::Error::other(why),
         })?;
         let has_data_to_move = match record {
-            Some(Record::Removed) => true,
+            Some(Record::Removed { .. }) => true,
             Some(Record::Bootstrapping { .. } | Record::Learner { .. }) => false,
             // The WAL is lost. A start with `--auto-join` writes the record before it creates a database.
             None => config.db_path().exists(),
@@ -437,6 +453,33 @@ impl<'a> Newcomer<'a> {
     }
 }
 
+/// Checks a removal that an earlier release has recorded. Returns true once a quorum serves this member, and stops the member if the
+/// cluster does not list it.
+async fn is_still_member(server: &Server, requests: &mut Requests<'_>) -> bool {
+    tracing::warn!(
+        "auto-join: an earlier release has recorded a removal of this member, which may be wrong. It starts with its data, and asks the cluster"
+    );
+    let mut rounds = Rounds::new();
+    while server.raft.linearizable().await.is_err() {
+        match is_listed(server, requests).await {
+            Ok(true) => rounds.pause(&Wait::CatchingUp).await,
+            Ok(false) => {
+                server.peers.removed();
+                return false;
+            }
+            Err(wait) => rounds.pause(&wait).await,
+        }
+    }
+    true
+}
+
+/// Returns whether the linearizable member list of this member's cluster has it.
+async fn is_listed(server: &Server, requests: &mut Requests<'_>) -> Result<bool, Wait> {
+    let peers = requests.ask_peers().await;
+    let cluster = join::find_own_cluster(&server.config.name, server.local.cluster_id.0, &peers)?;
+    Ok(requests.list(&cluster).await?.iter().any(|member| member.id == server.local.member_id.0))
+}
+
 /// Asks for this learner's promotion until it is a voter; a learner that serves reads only waits until it has caught up. Returns false
 /// if it was removed instead.
 async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
@@ -448,10 +491,7 @@ async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
             // The leader's own check would accept a learner that lacks a tenth of the log.
             let is_published = own_row(server).is_some_and(|row| !row.name.is_empty());
             let has_caught_up = is_published && server.raft.linearizable().await.is_ok();
-            let peers = requests.ask_peers().await;
-            let cluster =
-                join::find_own_cluster(&server.config.name, server.local.cluster_id.0, &peers)?;
-            if requests.list(&cluster).await?.iter().all(|member| member.id != id) {
+            if !is_listed(server, &mut requests).await? {
                 return Ok(false);
             }
             if !has_caught_up {

@@ -66,6 +66,7 @@ pub struct Member {
     client_listeners: Option<ClientListeners>,
     /// Sends the spans of calls to the trace collector.
     exporter: Option<otlp::Exporter>,
+    record_lock: auto_join::RecordLock,
     /// Set only by [`Member::start`].
     signals: Option<signal::StopSignals>,
 }

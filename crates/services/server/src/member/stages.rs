@@ -136,6 +136,7 @@ impl Member {
             failure: None,
             client_listeners: None,
             exporter,
+            record_lock: Default::default(),
             signals: None,
         };
         if has_no_peers {

@@ -143,6 +143,7 @@ impl BoundMember {
             Arc::clone(&member.server),
             join_config,
             tls.dialler.clone(),
+            member.record_lock.clone(),
         ));
         member
             .tasks

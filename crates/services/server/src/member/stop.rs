@@ -59,7 +59,7 @@ impl Member {
     pub async fn shutdown(mut self) -> Result<(), Failure> {
         self.server.health.stopping.set(true);
         if *self.server.peers.removal().borrow() {
-            auto_join::record_removal(&self.server.config).await;
+            auto_join::record_removal(&self.server.config, self.record_lock.clone()).await;
             // If this member leads, it must still tell the others about the removal.
             tokio::time::sleep(REMOVAL_GRACE).await;
             tracing::error!(

@@ -13,9 +13,10 @@ use proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Member,
 };
 use proto::leasepb::LeaseInternalRequest;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::membership::MembershipError;
+use crate::state::leases::RenewalLane;
 use crate::state::{Refusal, Server};
 
 /// Pause between two attempts.
@@ -46,27 +47,27 @@ pub(super) enum ForwardedLease<T> {
 }
 
 /// Lets the leader renew a lease. Returns the TTL in seconds.
+///
+/// Each leader is asked in a batch first. If that does not renew the lease, it gets a request of its own, within the stream's `lane`.
 pub(super) async fn renew(
     server: &Server,
     id: LeaseId,
+    lane: &RenewalLane,
 ) -> Result<ForwardedLease<i64>, ForwardError> {
-    let deadline = Instant::now() + server.config.request_timeout();
-    if let Some(ttl) = renew_in_batch(server, id).await {
-        return Ok(ForwardedLease::Found(ttl));
-    }
-    let body = LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
-    Box::pin(forward_lease_request(server, "/leases", body, answers::renewed, deadline)).await
-}
-
-/// Returns `None` if the lease needs a request of its own: the batch failed, did not renew the lease, or the leader changed meanwhile.
-async fn renew_in_batch(server: &Server, id: LeaseId) -> Option<i64> {
-    let mut leadership = server.raft.status.leadership();
-    let (urls, renewals) = (leader_urls(server), server.peers.transport()?.renewals());
-    tokio::select! {
-        biased;
-        ttl = renewals.renew(urls.first()?, id.0, server.config.election) => ttl,
-        Ok(()) = leadership.changed() => None,
-    }
+    ask_leader(server, |urls| async move {
+        if let Some(transport) = server.peers.transport()
+            && let Some(ttl) =
+                transport.renewals().renew(urls.first()?, id.0, server.config.election).await
+        {
+            return Some(ForwardedLease::Found(ttl));
+        }
+        let _permit = lane.enter(&server.leases).await;
+        let body = LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
+        let decode = |body| answers::renewed(id.0, body);
+        // Boxed, so that batched renewals do not pay for the size of this future.
+        Box::pin(post_lease_request(server, &urls, "/leases", body, decode)).await
+    })
+    .await
 }
 
 /// Asks the leader for the TTL of a lease.
@@ -74,61 +75,72 @@ pub(super) async fn time_to_live(
     server: &Server,
     request: LeaseTimeToLiveRequest,
 ) -> Result<ForwardedLease<LeaseTimeToLiveResponse>, ForwardError> {
-    let request = LeaseInternalRequest { lease_time_to_live_request: Some(request) };
-    forward_lease_request(
-        server,
-        "/leases/internal",
-        request.encode_to_vec(),
-        answers::time_to_live,
-        Instant::now() + server.config.request_timeout(),
-    )
+    ask_leader(server, |urls| async move {
+        let body = LeaseInternalRequest { lease_time_to_live_request: Some(request) };
+        let decode = |body| answers::time_to_live(request.id, body);
+        post_lease_request(server, &urls, "/leases/internal", body.encode_to_vec(), decode).await
+    })
     .await
 }
 
-async fn forward_lease_request<T>(
+/// Makes attempts with the peer URLs of the current leader, until one has a result or the request times out.
+async fn ask_leader<T, F: Future<Output = Option<ForwardedLease<T>>>>(
     server: &Server,
-    path: &str,
-    body: Vec<u8>,
-    decode: impl Fn(Bytes) -> Option<T>,
-    deadline: Instant,
+    attempt: impl Fn(Vec<String>) -> F,
 ) -> Result<ForwardedLease<T>, ForwardError> {
-    let question = Question::post(path, body).protobuf();
+    let deadline = Instant::now() + server.config.request_timeout();
     let mut leadership = server.raft.status.leadership();
-    'leaders: loop {
+    loop {
         leadership.mark_unchanged();
         if server.raft.status.is_leader() {
             return Ok(ForwardedLease::BecameLeader);
         }
         let urls = leader_urls(server);
-        for url in &urls {
-            let left = deadline.saturating_duration_since(Instant::now());
-            // A leader that was paused or lost its power never answers. Short leases would run out while their renewals wait
-            // for it, so ask its successor as soon as there is one.
-            let answer = tokio::select! {
-                answer = server.peers.client().call(url, question.clone(), left) => answer,
-                Ok(()) = leadership.changed() => continue 'leaders,
-            };
-            match answer {
-                Ok(Answer { status: StatusCode::OK, body, .. }) => {
-                    if let Some(known) = decode(body) {
-                        return Ok(ForwardedLease::Found(known));
-                    }
-                    tracing::warn!(url, path, "failed to decode the leader's response");
+        let has_leader = !urls.is_empty();
+        // A leader that was paused or lost its power never answers. Short leases would run out while their renewals wait
+        // for it, so ask its successor as soon as there is one.
+        let result = tokio::select! {
+            biased;
+            // First, or each attempt that ends would pass its permit to one that still dials the old leader.
+            Ok(()) = leadership.changed() => continue,
+            result = timeout_at(deadline, attempt(urls)) => result,
+        };
+        if let Ok(Some(result)) = result {
+            return Ok(result);
+        }
+        pause(deadline, has_leader).await?;
+    }
+}
+
+/// Posts a request to each URL in turn. Returns the first result.
+async fn post_lease_request<T>(
+    server: &Server,
+    urls: &[String],
+    path: &str,
+    body: Vec<u8>,
+    decode: impl Fn(Bytes) -> Option<T>,
+) -> Option<ForwardedLease<T>> {
+    let question = Question::post(path, body).protobuf();
+    for url in urls {
+        let limit = server.config.request_timeout();
+        match server.peers.client().call(url, question.clone(), limit).await {
+            Ok(Answer { status: StatusCode::OK, body, .. }) => {
+                if let Some(known) = decode(body) {
+                    return Some(ForwardedLease::Found(known));
                 }
-                Ok(Answer { status: StatusCode::NOT_FOUND, .. }) => {
-                    return Ok(ForwardedLease::NotFound);
-                }
-                // Try again: the leader has just changed, or it is still applying entries.
-                Ok(Answer { status, .. }) => {
-                    tracing::debug!(url, path, status = status.as_u16(), "the leader refused");
-                }
-                Err(error) => {
-                    tracing::warn!(url, path, error = %error, "failed to forward to the leader");
-                }
+                tracing::warn!(url, path, "failed to decode the leader's response");
+            }
+            Ok(answer) if answers::is_lease_gone(&answer) => return Some(ForwardedLease::NotFound),
+            // Try again: the leader has just changed, or it is still applying entries.
+            Ok(Answer { status, .. }) => {
+                tracing::debug!(url, path, status = status.as_u16(), "the leader refused");
+            }
+            Err(error) => {
+                tracing::warn!(url, path, error = %error, "failed to forward to the leader");
             }
         }
-        pause(deadline, !urls.is_empty()).await?;
     }
+    None
 }
 
 /// Asks the leader to promote a learner. The caller has checked the client's permission; `token` is the client's.
@@ -224,6 +236,7 @@ fn leader_urls(server: &Server) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::select_all;
     use raft::{NodeId, Role};
     use raft_driver::Status as RaftState;
     use tokio::net::TcpListener;
@@ -232,6 +245,81 @@ mod tests {
     use super::*;
     use crate::config::Url;
     use crate::member::unconnected;
+
+    /// Starts a member whose leader has this peer URL.
+    async fn follow(dir: &std::path::Path, url: &str) -> crate::Member {
+        let mut config = unconnected::config(dir);
+        // So long that the member holds no elections.
+        config.election = Duration::from_secs(3600);
+        config.initial_cluster.push(("leader".to_owned(), vec![Url::parse(url).unwrap()]));
+        let (member, _) = unconnected::start_without_leader(config);
+        let server = unconnected::server(&member);
+        server.raft.status.wait_applied(raft::LogIndex(2)).await;
+        // After this the node loop has no new status to report.
+        server.raft.followers().await.unwrap();
+        let others = server.other_members();
+        let leader = others.iter().find(|member| member.peer_urls == [url]).unwrap();
+        let status = RaftState { leader: NodeId(leader.id), ..RaftState::default() };
+        server.raft.status.update(&status);
+        member
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_status_of_a_stranger_at_the_leaders_address_ends_a_lease() {
+        let _watchdog = testenv::watchdog();
+        let stranger = testenv::Stranger::start(testenv::reserve_address().unwrap()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let member = follow(dir.path(), &stranger.url()).await;
+        let (server, lane) = (unconnected::server(&member), RenewalLane::default());
+        let request = LeaseTimeToLiveRequest { id: 7, keys: false };
+        // Each of them pauses between its attempts.
+        let renewals = select_all((0..20).map(|_| Box::pin(renew(server, LeaseId(7), &lane))));
+        let lookups = select_all((0..20).map(|_| Box::pin(time_to_live(server, request))));
+        let all_sent = async {
+            while !stranger.has_sent_all("/leases") || !stranger.has_sent_all("/leases/internal") {
+                sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::select! {
+            (renewed, ..) = renewals => panic!("{renewed:?}"),
+            (found, ..) = lookups => panic!("{found:?}"),
+            () = all_sent => {}
+        }
+        member.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn renewals_for_a_frozen_leader_open_connections_by_stream_and_not_by_lease() {
+        let _watchdog = testenv::watchdog();
+        // Like etcd, this leader has no batches.
+        let (arrived, mut requests) = tokio::sync::mpsc::unbounded_channel();
+        let never = move || {
+            arrived.send(()).unwrap();
+            std::future::pending::<()>()
+        };
+        let routes = axum::Router::new().route("/leases", axum::routing::post(never));
+        let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", frozen.local_addr().unwrap());
+        let (_stop, stopping) = tokio::sync::watch::channel(false);
+        tokio::spawn(peer::serve(peer::Timeouts::DEFAULT, frozen, None, routes, None, stopping));
+        let dir = tempfile::tempdir().unwrap();
+        let member = follow(dir.path(), &url).await;
+        let server = unconnected::server(&member);
+        let lanes = [RenewalLane::default(), RenewalLane::default()];
+        let renewals = lanes.iter().flat_map(|lane| (0..100).map(move |id| (lane, LeaseId(id))));
+        let renewals = select_all(renewals.map(|(lane, id)| Box::pin(renew(server, id, lane))));
+        let accepting = async {
+            for _ in 0..lanes.len() + crate::state::leases::UNBATCHED_MAX {
+                requests.recv().await.unwrap();
+            }
+            timeout(Duration::from_millis(200), requests.recv()).await
+        };
+        tokio::select! {
+            (renewed, ..) = renewals => panic!("{renewed:?}"),
+            further = accepting => assert!(further.is_err()),
+        }
+        member.stop().await;
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn etcd_22714_lease_keep_alive_does_not_wait_for_a_leader_that_was_replaced() {
@@ -258,7 +346,8 @@ mod tests {
             server.raft.status.update(&RaftState { leader, role, ..RaftState::default() });
             sleep(Duration::from_millis(5)).await;
         };
-        let mut renewal = Box::pin(renew(server, LeaseId(7)));
+        let lane = RenewalLane::default();
+        let mut renewal = Box::pin(renew(server, LeaseId(7), &lane));
         tokio::select! {
             asked = paused.accept() => drop(asked.unwrap()),
             _ = &mut renewal => panic!("it was answered"),

@@ -21,7 +21,7 @@ use super::{ApplyTimeout, wait_for_apply};
 use crate::access::Credentials;
 use crate::observe::audit::{Audit, Fields, Record, Verdict};
 use crate::observe::traces;
-use crate::state::leases::Leases;
+use crate::state::leases::{Leases, RenewalLane};
 use crate::state::{Proposal, Refusal, Server};
 
 /// Why an operation on a lease failed.
@@ -148,10 +148,14 @@ pub(crate) fn list(server: &Server) -> Vec<LeaseId> {
 /// Renews a lease on this member or through the leader. Returns its TTL in seconds, or `None` if the lease does not exist.
 ///
 /// Fails before the request timeout if the lease is short, so that a client of a member that is cut off can still renew it elsewhere.
-pub(crate) async fn renew(server: &Server, id: LeaseId) -> Result<Option<i64>, LeaseError> {
+pub(crate) async fn renew(
+    server: &Server,
+    id: LeaseId,
+    lane: &RenewalLane,
+) -> Result<Option<i64>, LeaseError> {
     tokio::select! {
         biased;
-        renewed = renew_through_leader(server, id) => renewed,
+        renewed = renew_through_leader(server, id, lane) => renewed,
         () = renewal_timeout(server, id) => Err(LeaseError::Timeout),
     }
 }
@@ -168,7 +172,11 @@ async fn renewal_timeout(server: &Server, id: LeaseId) {
 
 /// A new leader counts the time of leases only after it has applied an entry of its own term, and leadership may change
 /// at any moment. In both cases the renewal is repeated until the request times out.
-async fn renew_through_leader(server: &Server, id: LeaseId) -> Result<Option<i64>, LeaseError> {
+async fn renew_through_leader(
+    server: &Server,
+    id: LeaseId,
+    lane: &RenewalLane,
+) -> Result<Option<i64>, LeaseError> {
     let deadline = Instant::now() + server.config.request_timeout();
     loop {
         if server.raft.status.is_leader() {
@@ -178,7 +186,7 @@ async fn renew_through_leader(server: &Server, id: LeaseId) -> Result<Option<i64
                 LeaseLookup::NotPrimary => {}
             }
         } else {
-            match forward::renew(server, id).await? {
+            match forward::renew(server, id, lane).await? {
                 ForwardedLease::Found(ttl) => return Ok(Some(ttl)),
                 ForwardedLease::NotFound => return Ok(None),
                 ForwardedLease::BecameLeader => continue,

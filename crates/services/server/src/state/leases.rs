@@ -5,10 +5,12 @@ use std::time::{Duration, Instant};
 
 use lease::{LeaseId, Lessor};
 use locks::MutexGuard;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Keep-alives that all streams together may have in progress beyond their first. Each takes about a kilobyte.
 const PIPELINED_MAX: usize = 4096;
+/// Unbatched renewals that all streams together may have at the leader beyond their first. Each takes a connection.
+pub(crate) const UNBATCHED_MAX: usize = 16;
 
 /// The lessor, which the apply stage changes too, and its clock.
 #[derive(Debug, Clone)]
@@ -18,6 +20,8 @@ pub(crate) struct Leases {
     epoch: Instant,
     /// See [`PIPELINED_MAX`].
     pub(crate) pipelined: Arc<Semaphore>,
+    /// See [`UNBATCHED_MAX`].
+    unbatched: Arc<Semaphore>,
     /// Held from the decision on checkpoints until they are proposed. A renewal that clears one waits for it, so that its entry comes later.
     pub(crate) checkpointing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -28,6 +32,7 @@ impl Leases {
             lessor,
             epoch,
             pipelined: Arc::new(Semaphore::new(PIPELINED_MAX)),
+            unbatched: Arc::new(Semaphore::new(UNBATCHED_MAX)),
             checkpointing: Arc::default(),
         }
     }
@@ -45,5 +50,27 @@ impl Leases {
     /// Locks the lessor.
     pub(crate) fn lessor(&self) -> MutexGuard<'_, Lessor> {
         self.lessor.lock()
+    }
+}
+
+/// Limits the renewals of a keep-alive stream that are forwarded without a batch. As in etcd, each stream may have one, so the
+/// connections grow with the clients and not with their leases, and no stream waits for another.
+#[derive(Debug)]
+pub(crate) struct RenewalLane(Semaphore);
+
+impl Default for RenewalLane {
+    fn default() -> Self {
+        Self(Semaphore::new(1))
+    }
+}
+
+impl RenewalLane {
+    /// Waits for the stream's own permit, or for one that all streams share. Neither semaphore is ever closed.
+    pub(crate) async fn enter<'a>(&'a self, leases: &'a Leases) -> Option<SemaphorePermit<'a>> {
+        tokio::select! {
+            biased;
+            own = self.0.acquire() => own.ok(),
+            shared = leases.unbatched.acquire() => shared.ok(),
+        }
     }
 }

@@ -355,7 +355,11 @@ impl HashClient<'_> {
 
     async fn hash_of(&self, url: &str, revision: i64) -> Option<PeerHash> {
         match self.client.call(url, Question::hash(self.cluster_id, revision), self.limit).await {
-            Ok(response) if response.status == StatusCode::OK => {
+            // Old releases of etcd ignore the cluster ID in the request.
+            Ok(response)
+                if response.status == StatusCode::OK
+                    && response.cluster_id() == Some(self.cluster_id) =>
+            {
                 match answers::hash(&response.body) {
                     None => tracing::warn!(url, "failed to unmarshal HashKV response"),
                     hash => return hash,

@@ -10,7 +10,7 @@ use testkit::{embed, programs};
 use self::site::Site;
 
 /// Without this flag, most changes of the membership wait for 5 seconds.
-const NO_HEALTH_CHECK: &str = "--strict-reconfig-check=false";
+pub(crate) const NO_HEALTH_CHECK: &str = "--strict-reconfig-check=false";
 
 #[test]
 fn auto_join_bootstraps_one_cluster_only_when_all_members_have_no_data() {

@@ -28,6 +28,7 @@ mod planned_operations;
 mod point_in_time;
 mod recover;
 mod released;
+mod removal;
 mod scheduled_backups;
 mod scrub;
 mod tracing;

@@ -5,9 +5,10 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 
 use backend::OwnFile;
+use locks::Mutex;
 use serde::{Deserialize, Serialize};
 use vfs::real::RealDir;
 
@@ -17,8 +18,10 @@ use crate::member::bootstrap::{self, StartError};
 /// Name of the directories with the data of a removed member.
 const REMOVED: &str = "removed";
 
-/// Keeps [`write()`] from running between the read and the deletion of [`clear_unless_removed`].
-static WRITE_LOCK: Mutex<()> = Mutex::new(());
+/// The right to write the record of a running member. It keeps a removal from being recorded between the read and the deletion of
+/// [`RecordLock::clear_unless_removed`].
+#[derive(Debug, Clone, Default)]
+pub(in crate::member) struct RecordLock(Arc<Mutex<()>>);
 
 /// Unfinished work, or the end of the membership. A voter has no record.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,8 +36,17 @@ pub(super) enum Record {
         #[serde(default)]
         is_replacement: bool,
     },
+    /// The member has stopped as removed.
+    Removed {
+        /// Whether its cluster has said so. retcd 0.4 does not write this field, and took a status 403 from any server for a removal.
+        #[serde(default)]
+        is_confirmed: bool,
+    },
+}
+
+impl Record {
     /// The member was removed from its cluster.
-    Removed,
+    pub(super) const REMOVED: Self = Self::Removed { is_confirmed: true };
 }
 
 fn path(config: &Config) -> PathBuf {
@@ -56,7 +68,6 @@ pub(super) fn read(config: &Config) -> Result<Option<Record>, StartError> {
 
 /// Replaces the record atomically and durably.
 pub(super) fn write(config: &Config, record: &Record) -> Result<(), StartError> {
-    let _guard = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let path = path(config);
     let write = || {
         OwnFile::AutoJoin
@@ -65,10 +76,17 @@ pub(super) fn write(config: &Config, record: &Record) -> Result<(), StartError> 
     write().map_err(failed("write the state of --auto-join", &path))
 }
 
-/// Deletes the record of finished work. A member can learn of its removal while it finishes, and its next start needs that record.
-pub(super) fn clear_unless_removed(config: &Config) -> Result<(), StartError> {
-    let _guard = WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-    if read(config)? == Some(Record::Removed) { Ok(()) } else { clear(config) }
+impl RecordLock {
+    pub(super) fn write_removed(&self, config: &Config) -> Result<(), StartError> {
+        let _guard = self.0.lock();
+        write(config, &Record::REMOVED)
+    }
+
+    /// Deletes the record of finished work. A member can learn of its removal while it finishes, and its next start needs that record.
+    pub(super) fn clear_unless_removed(&self, config: &Config) -> Result<(), StartError> {
+        let _guard = self.0.lock();
+        if read(config)? == Some(Record::REMOVED) { Ok(()) } else { clear(config) }
+    }
 }
 
 pub(super) fn clear(config: &Config) -> Result<(), StartError> {
@@ -165,22 +183,23 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let config = Config::new(dir.path().join("data"));
         fs::create_dir_all(config.member_dir()).unwrap();
+        let lock = RecordLock::default();
         let learner = Record::Learner { id: 1, is_replacement: false };
         write(&config, &learner).unwrap();
-        clear_unless_removed(&config).unwrap();
+        lock.clear_unless_removed(&config).unwrap();
         assert_eq!(read(&config).unwrap(), None);
 
         for _ in 0..20 {
             write(&config, &learner).unwrap();
             std::thread::scope(|scope| {
-                let removal = scope.spawn(|| write(&config, &Record::Removed).unwrap());
+                let removal = scope.spawn(|| lock.write_removed(&config).unwrap());
                 while !removal.is_finished() {
-                    clear_unless_removed(&config).unwrap();
+                    lock.clear_unless_removed(&config).unwrap();
                     std::thread::yield_now();
                 }
             });
-            clear_unless_removed(&config).unwrap();
-            assert_eq!(read(&config).unwrap(), Some(Record::Removed));
+            lock.clear_unless_removed(&config).unwrap();
+            assert_eq!(read(&config).unwrap(), Some(Record::REMOVED));
         }
     }
 
@@ -199,7 +218,7 @@ mod tests {
             for content in ["first", "second"] {
                 let files = ["snap/db", "wal/0.wal", "QUARANTINED"].map(|name| member.join(name));
                 files.iter().try_for_each(|file| fs::write(file, content)).unwrap();
-                write(&config, &Record::Removed).unwrap();
+                write(&config, &Record::REMOVED).unwrap();
                 // A repeated move keeps the copy.
                 (0..2).try_for_each(|_| move_data_aside(&config)).unwrap();
                 for file in files {
@@ -226,8 +245,8 @@ mod tests {
             }
             fs::write(config.db_path(), content).unwrap();
             fs::write(wal.join("0.wal"), content).unwrap();
-            write(&config, &Record::Removed).unwrap();
-            assert_eq!(read(&config).unwrap(), Some(Record::Removed));
+            write(&config, &Record::REMOVED).unwrap();
+            assert_eq!(read(&config).unwrap(), Some(Record::REMOVED));
             if is_interrupted {
                 fs::create_dir(wal.join("removing")).unwrap();
                 fs::rename(wal.join("0.wal"), wal.join("removing/0.wal")).unwrap();

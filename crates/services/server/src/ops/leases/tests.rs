@@ -21,7 +21,8 @@ async fn lease_keep_alive_waits_until_a_new_leader_counts_time() {
             server.leases.now(),
         )
     };
-    let (renewed, ()) = tokio::join!(biased; renew(server, LeaseId(ID)), first_entry);
+    let lane = RenewalLane::default();
+    let (renewed, ()) = tokio::join!(biased; renew(server, LeaseId(ID), &lane), first_entry);
     assert_eq!(renewed, Ok(Some(100)));
     member.stop().await;
 }
@@ -94,7 +95,7 @@ async fn lease_that_is_revoked_during_its_renewal_is_not_found() {
     server.raft.propose(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }).into()).await.unwrap();
     // The renewal found a checkpoint before the revocation was applied.
     clear_checkpoint(server, LeaseId(7)).await.unwrap();
-    assert_eq!(renew(server, LeaseId(7)).await, Ok(None));
+    assert_eq!(renew(server, LeaseId(7), &RenewalLane::default()).await, Ok(None));
     member.stop().await;
 }
 
@@ -156,7 +157,7 @@ async fn keep_alive_fails_in_time_for_the_client_to_try_another_member() {
     let server = unconnected::server(&member);
     set_role(server, raft::Role::Follower);
     // At the request timeout, the error would be that of the forwarding.
-    assert_eq!(renew(server, LeaseId(7)).await, Err(LeaseError::Timeout));
+    assert_eq!(renew(server, LeaseId(7), &RenewalLane::default()).await, Err(LeaseError::Timeout));
     member.stop().await;
 }
 
@@ -194,7 +195,7 @@ async fn lease_outlives_a_pause_of_the_member_and_then_expires() {
     let server = unconnected::server(&member);
     // The member's tasks run on this thread.
     std::thread::sleep(Duration::from_millis(2500));
-    assert_eq!(renew(server, LeaseId(7)).await, Ok(Some(2)));
+    assert_eq!(renew(server, LeaseId(7), &RenewalLane::default()).await, Ok(Some(2)));
     wait_until_all_expire(server).await;
     member.stop().await;
 }

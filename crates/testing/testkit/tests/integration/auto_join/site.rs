@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read as _, Write as _};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -100,6 +100,10 @@ impl Site {
 
     pub(crate) fn peer_url(&self, member: usize) -> String {
         self.scheme.url(self.machines[member].ports.peer())
+    }
+
+    pub(crate) fn peer_address(&self, member: usize) -> SocketAddr {
+        self.machines[member].ports.peer()
     }
 
     fn client_url(&self, member: usize) -> String {
