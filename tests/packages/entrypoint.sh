@@ -186,6 +186,19 @@ scripts() {
     [ ${#saved[@]} = 2 ] && [ "${saved[0]}" = snapshots/db-2020-01-02_00-00 ] || fail "snapshot.sh left ${saved[*]}"
     etcdutl snapshot status "${saved[1]}" >/dev/null
 
+    # A snapshot that is ahead of the cluster is kept, also by the job of retcd's chart.
+    etcdutl snapshot restore "${saved[1]}" --data-dir ahead --bump-revision 1000 --mark-compacted &>/dev/null
+    cp ahead/member/snap/db snapshots/db-2020-01-01_00-00
+    env MY_STS_NAME=kv ETCD_CLUSTER_DOMAIN=test ETCD_SNAPSHOTS_DIR=snapshots ETCDCTL_DIAL_TIMEOUT=500ms "$scripts/snapshot.sh"
+    cmp ahead/member/snap/db snapshots/db-2020-01-01_00-00.revision-1001
+    cp ahead/member/snap/db daily.db
+    for member in 1 2; do
+        RETCD_CHART_REPLACES=daily.db ETCDCTL_ENDPOINTS=127.0.0.$member:2379 ETCDCTL_USER="root:$ETCD_ROOT_PASSWORD" \
+            "$scripts/entrypoint.sh" etcdctl snapshot save daily.db
+    done
+    saved=(daily.db*)
+    [ "${saved[*]}" = 'daily.db daily.db.revision-1001' ] || fail "the chart's job left ${saved[*]}"
+
     in_pod 3 "$scripts/prestop.sh"
     # The first pod stays too. It waits for the other pods, so it runs in the background.
     in_pod 1 ETCD_NAME=kv-0 MY_STS_NAME=kv ETCD_CLUSTER_DOMAIN=test ETCD_AUTO_JOIN=true ETCD_AUTO_JOIN_AFTER_REMOVAL=true \

@@ -10,15 +10,16 @@
 //! ```
 //!
 //! The image also has this binary under the names of Bitnami's scripts ([`scripts`]). It is also the hook of retcd's own chart
-//! ([`pre_stop`]).
+//! ([`pre_stop`]). The snapshot jobs of both charts keep files that they must not replace ([`old_snapshots`]).
 
 mod member;
+mod old_snapshots;
 mod pre_stop;
 mod scripts;
 mod setup;
 
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
@@ -68,12 +69,22 @@ fn run(mut arguments: Vec<String>) -> Result<std::convert::Infallible> {
         member.configure(&mut command);
     } else {
         command.args(arguments);
-        let password_file = std::env::var_os("ETCDCTL_PASSWORD_FILE");
-        if let Some(path) = password_file.filter(|path| !path.is_empty()) {
-            add_password(&mut command, Path::new(&path))?;
+        add_password_file(&mut command)?;
+        let replaced = std::env::var_os(old_snapshots::REPLACED_FILE).map(PathBuf::from);
+        if let Some(path) = replaced.filter(|path| path.exists()) {
+            let mut etcdctl = Command::new("etcdctl");
+            add_password_file(&mut etcdctl)?;
+            let revision = old_snapshots::cluster_revision(etcdctl);
+            old_snapshots::keep_if_ahead(&path, revision.context("read the cluster's revision")?)?;
         }
     }
     Err(command.exec()).with_context(|| format!("run {program}"))
+}
+
+/// Gives a command the password in `ETCDCTL_PASSWORD_FILE`, if that is set.
+fn add_password_file(command: &mut Command) -> Result<()> {
+    let path = std::env::var_os("ETCDCTL_PASSWORD_FILE").filter(|path| !path.is_empty());
+    path.map_or(Ok(()), |path| add_password(command, Path::new(&path)))
 }
 
 /// Gives the password in a file to a command, as etcdctl expects it.

@@ -61,7 +61,7 @@ const WITHOUT_EFFECT: &[(&str, &str)] = &[
 
 /// Places of Bitnami's image.
 const DATA: &str = "bitnami/etcd/data";
-const CONFIG_FILE: &str = "opt/bitnami/etcd/conf/etcd.yaml";
+pub(crate) const CONFIG_FILE: &str = "opt/bitnami/etcd/conf/etcd.yaml";
 const SNAPSHOTS: &str = "/init-snapshot";
 
 /// A member that is about to start.

@@ -5,8 +5,9 @@ metadata:
   name: {{ .Release.Name }}-backups
   labels: {{- include "retcd.labels" . | nindent 4 }}
   annotations:
-    # Keep the backups after `helm uninstall`.
+    # Keep the backups after `helm uninstall`, and when `backups.files` becomes empty. Argo CD's pruning ignores Helm's annotation.
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.backups.class }}
@@ -54,6 +55,9 @@ spec:
               # The old snapshot is replaced only when the new one is complete.
               args: [etcdctl, snapshot, save, /backups/{{ $file }}.db]
               env:
+                # The entrypoint keeps a snapshot that is ahead of the cluster under another name.
+                - name: RETCD_CHART_REPLACES
+                  value: /backups/{{ $file }}.db
                 - name: ETCDCTL_ENDPOINTS
                   value: {{ include "retcd.scheme" $ }}://{{ $.Release.Name }}.{{ $.Release.Namespace }}.svc:2379
                 {{- include "retcd.etcdctl-credentials" $ | nindent 16 }}

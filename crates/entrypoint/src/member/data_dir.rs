@@ -4,6 +4,7 @@
 //! settings, the data may be in either place.
 
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -23,14 +24,14 @@ pub(super) fn resolve(setting: &str) -> PathBuf {
     with_member.unwrap_or(if Path::new(setting).exists() { setting } else { &one_line }).into()
 }
 
-/// Returns whether a data directory has a member's files. The empty folders that a refused start leaves do not count.
+/// Returns whether a data directory has a member's files. The empty folders that a refused start leaves do not count, but a folder that
+/// cannot be read does.
 pub(super) fn has_data(data: &Path) -> bool {
     let has_entries = |folder: &str, except: &str| match fs::read_dir(data.join(folder)) {
         Ok(mut entries) => entries.any(|entry| !entry.is_ok_and(|e| e.file_name() == except)),
-        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+        Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     };
-    data.join("member").exists()
-        && (has_entries("member", "snap") || has_entries("member/snap", ""))
+    has_entries("member", "snap") || has_entries("member/snap", "")
 }
 
 /// Returns whether the member's data is in Bitnami's directory instead of the one that `ETCD_DATA_DIR` names.

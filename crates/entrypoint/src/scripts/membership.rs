@@ -1,5 +1,6 @@
 //! `prestop.sh` and `preupgrade.sh`: the two ways in which Bitnami's chart removes members.
 
+use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -7,6 +8,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::run;
 use super::settings::{Settings, split_url};
+use crate::member::CONFIG_FILE;
 
 /// Time in which `prestop.sh` repeats a refused removal: members refuse for 5 s after a peer has connected. The member must still
 /// stop within the pod's grace period of 30 s.
@@ -62,6 +64,12 @@ fn reason_to_stay(settings: &Settings) -> Option<&'static str> {
     } else if !joins_again(settings) {
         Some(
             "it would not join again without ETCD_AUTO_JOIN=true and ETCD_AUTO_JOIN_AFTER_REMOVAL=true",
+        )
+    } else if settings.get("ETCD_CONFIG_FILE").is_some()
+        || Path::new("/").join(CONFIG_FILE).is_file()
+    {
+        Some(
+            "it may not join again, because ETCD_AUTO_JOIN has no effect next to a configuration file",
         )
     } else {
         None
@@ -155,6 +163,7 @@ mod tests {
         assert!(stays("ETCD_ON_K8S=yes") && stays("ETCD_AUTO_JOIN=true"));
         assert!(stays(&joins.replace("true", "yes")), "etcd ignores this value");
         assert!(stays(&format!("{joins} ETCD_DISABLE_PRESTOP=yes")));
+        assert!(stays(&format!("{joins} ETCD_CONFIG_FILE=/etcd.yaml")));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 
 use super::run;
 use super::settings::Settings;
+use crate::old_snapshots::{file_revision, keep_if_ahead};
 
 /// The file name of a snapshot, in UTC. Names sort by time.
 const NAME_FORMAT: &str = "db-%Y-%m-%d_%H-%M";
@@ -57,7 +58,7 @@ fn delete_partial(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the new snapshot and the `limit` latest of the others. Files with other names stay, and do not count.
+/// Keeps the new snapshot and the `limit` latest of the others, and those that are ahead of it. Files with other names stay, and do not count.
 fn delete_old(directory: &Path, new: &str, limit: usize) -> Result<()> {
     let context = || format!("list {}", directory.display());
     let mut names = Vec::new();
@@ -66,8 +67,13 @@ fn delete_old(directory: &Path, new: &str, limit: usize) -> Result<()> {
     }
     names.retain(|name| name != new && jiff::civil::DateTime::strptime(NAME_FORMAT, name).is_ok());
     names.sort_unstable();
+    // A volume on which etcdutl cannot open files must not fill up.
+    let revision = file_revision(&directory.join(new)).unwrap_or(i64::MAX);
     for name in names.iter().rev().skip(limit) {
         let path = directory.join(name);
+        if keep_if_ahead(&path, revision)? {
+            continue;
+        }
         fs::remove_file(&path).with_context(|| format!("delete {}", path.display()))?;
     }
     Ok(())
