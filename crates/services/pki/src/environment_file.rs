@@ -42,7 +42,9 @@ impl EnvironmentFile {
     /// Replaces each assignment of a variable, or appends one. The value must need no quotes.
     pub(crate) fn set(&mut self, name: &str, value: &str) {
         if self.get(name).is_none() {
-            let prefix = self.assignments().next_back().map_or("", |last| last.prefix);
+            // systemd ignores lines with `export`, which a file may have for the operator's shell.
+            let last = self.assignments().rfind(|assignment| assignment.name.starts_with("ETCD_"));
+            let prefix = last.map_or("", |last| last.prefix);
             let line = format!("{prefix}{name}={value}");
             self.lines.push(line);
         }
@@ -72,5 +74,20 @@ impl<'a> Assignment<'a> {
         }
         let (name, value) = rest.split_once('=')?;
         Some(Self { prefix: line.strip_suffix(rest)?, name: name.trim(), value: value.trim() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_variable_gets_the_form_of_the_members_own() {
+        for prefix in ["", "export "] {
+            let lines = vec![format!("{prefix}ETCD_NAME=a"), "export ETCDCTL_API=3".to_owned()];
+            let mut file = EnvironmentFile { lines };
+            file.set("ETCD_AUTO_JOIN", "true");
+            assert_eq!(file.lines[2], format!("{prefix}ETCD_AUTO_JOIN=true"));
+        }
     }
 }
