@@ -6,13 +6,15 @@
 //! A member that fails is left out of later rounds. The others are still compared, but the result is never "equal".
 //! With `--cluster`, a learner counts only if it gives a hash: it may still be copying the data, and etcd's learners serve none.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::Client;
-use ids::MemberId;
-use proto::etcdserverpb::HashKvResponse;
+use ids::{ClusterId, MemberId};
+use proto::etcdserverpb::{HashKvResponse, ResponseHeader};
 use rpc::errors::Error as Etcd;
 use serde_json::{Value, json};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::{Outcome, is_json, member_at};
@@ -63,6 +65,7 @@ pub(super) async fn compare(invocation: &Invocation<'_>, globals: &Globals) -> O
         true => listed_members(&client).await?,
         false => members_at(&client, &globals.endpoints).await?,
     };
+    let split = describe_split(&client, &globals.endpoints).await?;
     for round in 0..ROUNDS_MAX {
         if round == ROUNDS_WITH_LEARNERS {
             for learner in
@@ -76,7 +79,7 @@ pub(super) async fn compare(invocation: &Invocation<'_>, globals: &Globals) -> O
             given => given,
         };
         match hash_all(&mut members, revision, globals).await? {
-            Round::Comparable => return report(&without_failed_learners(members), is_json),
+            Round::Comparable => return report(&without_failed_learners(members), split, is_json),
             Round::Compacted if given_revision != 0 => {
                 return Err(Failure::error(format!(
                     "revision {revision} has been compacted; omit --rev to compare the current one"
@@ -118,8 +121,8 @@ async fn listed_members(client: &Client) -> Result<Vec<Member>, Failure> {
         let mut reached = Err("it has not started".to_owned());
         for url in &listed.client_urls {
             let candidate = member_at(client, url)?;
-            reached = match member_id(&candidate).await {
-                Ok(id) if id == listed.id => Ok(candidate),
+            reached = match identify(&candidate).await {
+                Ok(header) if header.member_id == listed.id => Ok(candidate),
                 Ok(_) => {
                     Err(format!("{url} leads to another member; use --endpoints without --cluster"))
                 }
@@ -141,15 +144,12 @@ async fn members_at(client: &Client, endpoints: &[String]) -> Result<Vec<Member>
         return Err(Failure::arguments("--compare needs --cluster, or several endpoints"));
     }
     let mut members = Vec::new();
-    let mut seen = Vec::new();
+    let mut seen = BTreeSet::new();
     for endpoint in endpoints {
         let candidate = member_at(client, endpoint)?;
-        let reached = match member_id(&candidate).await {
-            Ok(id) if seen.contains(&id) => Err("another endpoint has the same member".to_owned()),
-            Ok(id) => {
-                seen.push(id);
-                Ok(candidate)
-            }
+        let reached = match identify(&candidate).await {
+            Ok(header) if seen.insert(header.member_id) => Ok(candidate),
+            Ok(_) => Err("another endpoint has the same member".to_owned()),
             Err(reason) => Err(reason),
         };
         members.push(Member {
@@ -162,9 +162,25 @@ async fn members_at(client: &Client, endpoints: &[String]) -> Result<Vec<Member>
     Ok(members)
 }
 
-async fn member_id(client: &Client) -> Result<u64, String> {
+/// Returns the verdict for endpoints in separate clusters. Those have equal hashes if they were restored from one backup.
+async fn describe_split(client: &Client, endpoints: &[String]) -> Result<Option<String>, Failure> {
+    if endpoints.len() < 2 {
+        return Ok(None);
+    }
+    let mut requests = JoinSet::new();
+    for endpoint in endpoints {
+        let (member, endpoint) = (member_at(client, endpoint)?, endpoint.clone());
+        requests.spawn(async move { Some((identify(&member).await.ok()?.cluster_id, endpoint)) });
+    }
+    let clusters = BTreeMap::from_iter(requests.join_all().await.into_iter().flatten());
+    let each = clusters.iter().map(|(id, endpoint)| format!("{endpoint} in {}", ClusterId(*id)));
+    let each = Vec::from_iter(each).join(", ");
+    Ok((clusters.len() > 1).then(|| format!("The endpoints are in separate clusters: {each}.")))
+}
+
+async fn identify(client: &Client) -> Result<ResponseHeader, String> {
     let status = client.status().await.map_err(|error| error.message())?;
-    Ok(status.header.unwrap_or_default().member_id)
+    Ok(status.header.unwrap_or_default())
 }
 
 async fn current_revisions(members: &mut [Member]) -> Vec<i64> {
@@ -255,7 +271,7 @@ async fn hash_when_applied(
 }
 
 /// Prints the hashes of a comparable round, and the verdict.
-fn report(members: &[Member], is_json: bool) -> Outcome {
+fn report(members: &[Member], split: Option<String>, is_json: bool) -> Outcome {
     let hashes: Vec<Hash> = members.iter().filter_map(|member| member.hash).collect();
     let revision = hashes.first().map_or(0, |hash| hash.revision);
     let total = members.len();
@@ -265,6 +281,8 @@ fn report(members: &[Member], is_json: bool) -> Outcome {
             DIFFERENT,
             format!("The members have different hashes at revision {revision}."),
         )
+    } else if let Some(verdict) = split {
+        ("incomplete", Exit::Error, verdict)
     } else if hashes.len() < total || hashes.is_empty() {
         let missing = total - hashes.len();
         ("incomplete", Exit::Error, format!("{missing} of {total} members could not be compared."))

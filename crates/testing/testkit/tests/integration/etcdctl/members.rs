@@ -375,7 +375,8 @@ fn hash_comparison_fails_for_other_data_missing_writes_and_a_repeated_member() {
         let arguments = ["endpoint", "hashkv", "--compare", "--command-timeout", timeout];
         failure(etcdctl(&endpoints.join(","), &arguments)).0
     };
-    assert_eq!(compare_with(1, "30s"), Some(0));
+    // The hashes are equal, but the clusters are separate.
+    assert_eq!(compare_with(1, "30s"), Some(1));
     assert_eq!(compare_with(0, "30s"), Some(1));
     output(clusters[0].at(0, "put key right"));
     assert_eq!(compare_with(1, "1s"), Some(1));
