@@ -127,6 +127,7 @@ step_tools() {
     installed shellcheck || missing+=(shellcheck)
     # For `manual` and `packages`. Their machines are overlays over this system, so nothing may be installed while they run.
     [ -x /lib/systemd/systemd ] || missing+=(systemd)
+    /usr/bin/python3 -c 'import yaml' 2>/dev/null || missing+=(python3-yaml)
     installed strip || missing+=(binutils)
     installed jq || missing+=(jq)
     installed ps || missing+=(procps)

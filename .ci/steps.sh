@@ -10,7 +10,7 @@ step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
     shellcheck --external-sources --check-sourced .ci/{run,long,shipped,container,packages,push,self-test} tests/{benchmarks,embedding}/run \
         tests/upgrade/{build,run} tests/conformance/prepare crates/testing/testkit/tests/fixtures/released/{add,interface} \
-        tests/kubernetes/{cluster,add-volumes,scripts/*,kubeadm/{run,node}} tests/manual/*.sh tests/arm64/emulate
+        tests/kubernetes/{cluster,add-volumes,scripts/*,kubeadm/{run,node}} tests/manual/*.sh tests/arm64/emulate tests/installations/run
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
@@ -19,7 +19,7 @@ step_scripts() {
     typed+=(tests/manual tests/{manual,ansible}/run tests/kubernetes/image.py packaging/book/preprocess.py tests/benchmarks/occupancy)
     typed+=(tests/alerts/dashboard tests/{applications,tools,benchmarks/control-plane}/run)
     "${ruff[@]}" tests/kubernetes/{run,*.py} tests/{ansible,applications,benchmarks/control-plane} "${typed[@]}"
-    "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py
+    "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py tests/installations/runtime
     conda_install mypy mypy
     # One at a time, because the scripts have the same name.
     for path in "${typed[@]}"; do
@@ -113,6 +113,11 @@ step_packages() {
     conda_install helm kubernetes-helm
     packages=$(built_packages)
     .ci/packages "$packages"
+}
+
+# A restore in place finds the member's directory, or refuses.
+step_installations() {
+    tests/installations/run "$bin"
 }
 
 # The alert rules fire when they should, and use only metrics that exist. The dashboard's queries return the members' data.

@@ -97,7 +97,19 @@ where
     F: FnOnce(Globals) -> U,
     U: Future<Output = Outcome>,
 {
-    block_on(Box::pin(command(Globals::read(invocation)?)))
+    let globals = Globals::read(invocation)?;
+    let hint = globals.environment_hint();
+    let outcome = block_on(Box::pin(command(globals)));
+    // A member that has refused the request was reached.
+    if let (Err(failure), Some(hint)) = (&outcome, hint)
+        && failure
+            .text
+            .as_ref()
+            .is_none_or(|text| text.contains("deadline exceeded") || text.contains("connect"))
+    {
+        terminal::error_line(&hint);
+    }
+    outcome
 }
 
 /// Uses two threads, since the terminal may block one of them. The future is boxed, so that the runtime's code is compiled once.

@@ -35,6 +35,9 @@ use crate::{Exit, Failure};
 
 const PREFIX: &str = "ETCDCTL_";
 
+/// The variables for etcdctl that `etcdutl pki` and the playbook put on a member's machine.
+const MEMBER_ENVIRONMENT: &str = "/etc/etcd/pki/etcdctl.env";
+
 /// The `caller` in log lines about failed attempts of a call: the file that retries.
 const RETRY_CALLER: &str = "client/retry.rs";
 
@@ -86,6 +89,17 @@ impl Globals {
     /// Gives the next step of a command the whole timeout.
     pub(crate) fn restart_deadline(&mut self) {
         self.deadline = Instant::now() + self.command_timeout;
+    }
+
+    /// Returns advice for a failed command, if it has no settings, and this machine's member has a file with them.
+    pub(crate) fn environment_hint(&self) -> Option<String> {
+        let has_settings =
+            !self.has_default_endpoint || self.tls.has_pair() || self.tls.trusted_ca.is_some();
+        (!has_settings && std::path::Path::new(MEMBER_ENVIRONMENT).exists()).then(|| {
+            format!(
+                "Hint: this member needs certificates. As root, first run: . {MEMBER_ENVIRONMENT}"
+            )
+        })
     }
 
     /// Reads only the output format, for a command that does not connect, and so needs no certificate or password.

@@ -15,9 +15,6 @@ use crate::{Invocation, Outcome};
 /// Names this file in log lines.
 const CALLER: &str = "etcdutl/restore.rs";
 
-/// Default number to add to the revision where a restore loses writes: more than a cluster is likely to have made.
-pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
-
 /// `snapshot restore <file>` with the flags of [`RESTORE`](crate::RESTORE).
 pub fn restore(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;

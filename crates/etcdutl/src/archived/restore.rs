@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use automation::recovery::REVISION_BUMP;
 use backup_format::{MemberState, Plan, Point};
 use bootstrap::{FoundingOptions, RestoreOptions, RestoreTarget, Restored};
 use cmdline::{Failure, Flag, Flags};
@@ -17,7 +18,7 @@ use super::interrupt::RemoveOnSignal;
 use super::target::{POINT_FLAGS, describe, open_and_plan};
 use super::{Archive, is_archive, join, list::point_json};
 use crate::output::Format;
-use crate::restore::{REVISION_BUMP, founding, free_places, log_changes};
+use crate::restore::{founding, free_places, log_changes};
 use crate::{Invocation, Outcome, RESTORE, print};
 
 pub(crate) const RESTORE_HELP: &str = "\

@@ -1,10 +1,13 @@
 //! The content of a member's data directory, with the writes that are only in its WAL.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use automation::recovery::{self, BackupEnd, Source};
+use backend::OwnFile;
+use backup_format::Chain;
 use bootstrap::quorum_loss::{self, RecoverOptions, Recovery, Survey};
 use cmdline::{Failure, Flags};
-use machine::Member;
+use vfs::real::RealDir;
 
 use super::member::{Stopped, peer_urls};
 use super::report;
@@ -25,6 +28,8 @@ pub(super) struct Data {
     pub(super) options: RecoverOptions,
     /// The result of their recovery.
     pub(super) recovery: Recovery,
+    /// The same, for the decisions.
+    pub(super) facts: recovery::Data,
 }
 
 impl OwnData {
@@ -63,8 +68,15 @@ impl OwnData {
             }
         };
         data.report()?;
+        if let Some(row) = data.facts.own_member()
+            && !row.name.is_empty()
+            && row.name != config.name
+            && row.peer_urls != peer_urls(config)
+        {
+            member.check_is_confirmed(&format!("has the data of {}", row.name))?;
+        }
         // Only the first start needs this setting, so some installations remove it afterwards.
-        if let Some(row) = data.own_row()
+        if let Some(row) = data.facts.own_member()
             && member.installed.has_default_peer_url()
             && row.peer_urls != peer_urls(config)
         {
@@ -84,9 +96,8 @@ impl OwnData {
         }
     }
 
-    /// Returns the members of its cluster, as far as they are known.
-    pub(super) fn members(&self) -> &[Member] {
-        self.usable().map_or(&[], |data| &data.recovery.members)
+    pub(super) fn facts(&self) -> Option<&recovery::Data> {
+        self.usable().map(|data| &data.facts)
     }
 
     /// Returns its revision, or 0 if that is unknown.
@@ -119,59 +130,49 @@ impl Data {
         };
         let survey = quorum_loss::examine(open_sources(paths, flags)?).map_err(Failure::error)?;
         let recovery = survey.dry_run(&options).map_err(Failure::error)?;
-        Ok(Self { survey, options, recovery })
+        let contents = survey.contents();
+        let facts = recovery::Data {
+            name: member.config().name.clone(),
+            member_id: contents.first().and_then(|content| content.member_id),
+            members: recovery.members.clone(),
+            is_intact: contents.iter().all(|content| content.problems.is_empty()),
+            last_index: recovery.last_index,
+            end: Source {
+                cluster_id: survey.cluster_id(),
+                term: survey.term(recovery.last_index),
+                revision: recovery.revision,
+                committed_revision: recovery.committed_revision,
+            },
+            recovered: contents.first().and_then(|content| read_record(&content.path)),
+        };
+        Ok(Self { survey, options, recovery, facts })
     }
 
     pub(super) fn report(&self) -> Outcome {
         let contents = self.survey.contents();
         let paths =
             Vec::from_iter(contents.iter().map(|content| content.path.display().to_string()));
-        report("Data", &format!("revision {} in {}", self.recovery.revision, paths.join(" and ")))?;
+        let Recovery { revision, last_index, .. } = &self.recovery;
+        let term = self.facts.end.term.map_or("unknown".to_owned(), |term| term.to_string());
+        let paths = paths.join(" and ");
+        report(
+            "Data",
+            &format!("revision {revision} (raft term {term}, index {last_index}) in {paths}"),
+        )?;
         for problem in contents.iter().flat_map(|content| &content.problems) {
             report("Damage", problem)?;
         }
         Ok(())
     }
 
-    /// Returns the member of the first directory.
-    fn own_row(&self) -> Option<&Member> {
-        let id = self.survey.contents().first()?.member_id?;
-        self.recovery.members.iter().find(|row| row.id == id)
+    /// Returns the end of a chain of this data's cluster.
+    pub(super) fn backup_end(&self, chain: &Chain) -> BackupEnd {
+        crate::recover::backups::end_of(chain, &self.survey)
     }
+}
 
-    /// Returns whether a running cluster is the one of this data: it has the same ID, and lists this member as one that has run.
-    ///
-    /// The ID alone is not enough, because empty members that bootstrap again with their old settings get the old one. Their list lacks
-    /// this member, or the client URLs that it has published at its first start.
-    pub(super) fn belongs_to(&self, cluster_id: u64, members: &[Member]) -> bool {
-        // Only the WAL has the IDs of the cluster and of this member.
-        let by_name =
-            self.recovery.members.iter().find(|row| Some(&row.name) == self.options.name.as_ref());
-        let Some(own) = self.own_row().or(by_name) else { return false };
-        self.survey.cluster_id().is_none_or(|id| id == cluster_id)
-            && members.iter().any(|row| row.id == own.id && !row.client_urls.is_empty())
-    }
-
-    /// An empty cluster is at revision 1.
-    pub(super) fn has_writes(&self) -> bool {
-        self.recovery.revision > 1
-    }
-
-    pub(super) fn is_intact(&self) -> bool {
-        self.survey.contents().iter().all(|content| content.problems.is_empty())
-    }
-
-    /// Returns whether this member would have a quorum together with those that `is_running`.
-    pub(super) fn has_quorum_with(&self, is_running: impl Fn(&Member) -> bool) -> bool {
-        let own = if self.is_intact() { self.own_row() } else { None };
-        let voters = Vec::from_iter(self.recovery.members.iter().filter(|row| !row.is_learner));
-        let present = voters.iter().filter(|row| Some(**row) == own || is_running(row));
-        present.count() > voters.len() / 2
-    }
-
-    /// Returns whether this is a cluster of one with these peer URLs.
-    pub(super) fn is_whole_cluster(&self, peer_urls: &[String]) -> bool {
-        self.has_quorum_with(|_| false)
-            && self.own_row().is_some_and(|row| row.peer_urls == peer_urls)
-    }
+/// Returns `None` for a damaged record too: these commands are the way out of damage, and replace the file.
+fn read_record(data: &Path) -> Option<recovery::Recovered> {
+    let content = OwnFile::Recovered.read(&*RealDir::open(data.join("member")).ok()?).ok()??;
+    serde_json::from_slice(&content).ok()
 }

@@ -7,6 +7,8 @@ use std::process::Command;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use address::Url;
+use automation::recovery::{self, Recovered, Refusal, Source};
+use backend::OwnFile;
 use bootstrap::{FoundingOptions, RestoreTarget};
 use cmdline::{Failure, Flags};
 use config::Config;
@@ -15,11 +17,13 @@ use launch::Installed;
 use machine::Member;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
+use vfs::real::RealDir;
 
 use super::swap::{Owner, Swap};
-use super::{peers, report};
-use crate::files::failure;
+use super::{peers, report, steps};
+use crate::files::{failure, owner_of};
 use crate::places::Places;
+use crate::recover::resolve;
 use crate::{Outcome, lock, print};
 
 /// The kubelet reads its manifests every 20 seconds, and then gives a pod 30 seconds to stop.
@@ -34,6 +38,8 @@ pub(super) struct Stopped {
     /// the database would not be enough: a member that waits to join has no database.
     _ports: Vec<TcpListener>,
     pub(super) runtime: Runtime,
+    /// Whether the directory is known to be the member's, whatever it contains.
+    is_confirmed: bool,
 }
 
 /// The result of a recovery or a restore.
@@ -41,6 +47,10 @@ pub(super) struct NewCluster {
     pub(super) id: ClusterId,
     /// The state that it has, such as "revision 12".
     pub(super) state: String,
+    pub(super) source: Source,
+    pub(super) first_revision: i64,
+    /// The members in the backup or the data that it was made from.
+    pub(super) old_members: Vec<Member>,
 }
 
 /// Finds the member, and says which it is.
@@ -61,6 +71,16 @@ pub(super) fn find(flags: &Flags) -> Result<Installed, Failure> {
     for doubt in &installed.doubts {
         report("Warning", doubt)?;
     }
+    if installed.needs_reload {
+        return Err(steps::refused(&installed, &Refusal::StaleUnit));
+    }
+    let named = flags.text("data-dir");
+    if flags.is_given("data-dir") && resolve(Path::new(&named)) != resolve(&config.data_dir) {
+        return Err(Failure::arguments(format!(
+            "--data-dir is not the member's data directory {}. Its settings decide, and --settings names their file",
+            config.data_dir.display()
+        )));
+    }
     if config.force_new_cluster {
         return Err(Failure::error(
             "take --force-new-cluster out of the member's settings first: each of its starts would remove the other members",
@@ -80,6 +100,12 @@ impl Stopped {
         let ports = wait_until_stopped(&installed, flags, &runtime)?;
         let owner = installed.user.as_deref().map(look_up).transpose()?;
         let swap = Swap::new(&installed.config, owner)?;
+        let is_confirmed = installed.is_exact || flags.is_given("data-dir");
+        let member = Self { installed, swap, _ports: ports, runtime, is_confirmed };
+        if !member.config().member_dir().exists() {
+            member.check_is_confirmed("has no member's data")?;
+        }
+        let swap = &member.swap;
         if flags.bool("dry-run") {
             if swap.is_interrupted()? {
                 return Err(Failure::error(
@@ -95,7 +121,26 @@ impl Stopped {
                 ),
             )?;
         }
-        Ok(Self { installed, swap, _ports: ports, runtime })
+        Ok(member)
+    }
+
+    /// Refuses a directory that has only been read from a file. `content` says why the directory itself is no evidence.
+    pub(super) fn check_is_confirmed(&self, content: &str) -> Outcome {
+        if self.is_confirmed {
+            return Ok(());
+        }
+        Err(Failure::error(format!(
+            "nothing was changed, because {} {content}, and {} does not prove that {} uses it.\nThe member may get another \
+             directory at its start, or see other paths than the host. If it is the right directory on this host, name it with --data-dir. Otherwise write \
+             the member's settings as ETCD_ variables into a file, with the host's paths, and pass that as --settings.",
+            self.config().data_dir.display(),
+            self.installed.file.display(),
+            self.config().name
+        )))
+    }
+
+    pub(super) fn refused(&self, refusal: &Refusal) -> Failure {
+        steps::refused(&self.installed, refusal)
     }
 
     pub(super) fn config(&self) -> &Config {
@@ -110,19 +155,29 @@ impl Stopped {
         FoundingOptions { name, members, cluster_token: format!("recovered-{}", now.as_nanos()) }
     }
 
-    /// Gives the member the data that `write` creates, and prints the next steps. `old_members` are those in its data.
+    /// Gives the member the data that `write` creates, in place of `old`, and prints the next steps.
     pub(super) fn create_cluster(
         &self,
-        old_members: &[Member],
+        old: Option<&recovery::Data>,
         write: impl FnOnce(&RestoreTarget) -> Result<NewCluster, Failure>,
     ) -> Outcome {
         let (cluster, kept) = self.swap.replace(|staging| {
             let cluster = Places::of(&staging.to_string_lossy(), "").create(write)?;
-            // The operator's answer and the download may have taken long.
-            peers::check_none_runs(self, &peers::ask_known(self, old_members)?, None)?;
+            // The operator's answer and the download may have taken long, and a backup may name further members.
+            let mut former_peers = peers::known(self, old, &cluster.old_members);
+            let mut responses = peers::ask(self, &former_peers)?;
+            if recovery::is_retired(&peer_urls(self.config()), &responses) {
+                former_peers = peers::known(self, old, &[]);
+                responses.retain(|peer| former_peers.iter().any(|(_, urls)| *urls == peer.urls));
+            }
+            recovery::check_alone(&responses, None).map_err(|refusal| self.refused(&refusal))?;
+            self.warn_of_strangers(&cluster.old_members, &former_peers)?;
+            let NewCluster { source, first_revision, .. } = cluster;
+            let record = serde_json::to_vec(&Recovered { former_peers, source, first_revision });
+            write_own_file(staging, OwnFile::Recovered, &record.map_err(Failure::error)?)?;
             Ok(cluster)
         })?;
-        let NewCluster { id, state } = cluster;
+        let NewCluster { id, state, .. } = cluster;
         print(&format!(
             "\n{} is now the only member of the new cluster {id}, with the data of {state}.\n",
             self.config().name
@@ -131,34 +186,58 @@ impl Stopped {
         self.print_next_steps()
     }
 
+    /// Warns if no member in the backup is at an address of this cluster. Only the restored database shows that.
+    fn warn_of_strangers(
+        &self,
+        in_backup: &[Member],
+        former_peers: &[recovery::Address],
+    ) -> Outcome {
+        let mut known = peer_urls(self.config());
+        known.extend(former_peers.iter().flat_map(|(_, urls)| urls.clone()));
+        if in_backup.is_empty()
+            || in_backup.iter().flat_map(|row| &row.peer_urls).any(|url| known.contains(url))
+        {
+            return Ok(());
+        }
+        let members =
+            in_backup.iter().map(|row| format!("{} at {}", row.name, row.peer_urls.join(",")));
+        let members = Vec::from_iter(members).join(", ");
+        report(
+            "Warning",
+            &format!(
+                "the backup is from another cluster, or from other machines. Its members are {members}"
+            ),
+        )
+    }
+
     /// Prints the steps from a cluster of one to a whole one.
     pub(super) fn print_next_steps(&self) -> Outcome {
-        let start = self.installed.start_command();
-        let stop = self.installed.stop_command();
-        let url = gotext::shell_quote(&peer_urls(self.config()).join(","));
-        // Only with `--auto-join` do the settings of the others have to name this member.
-        let (others, reset) = match self.config().auto_join {
-            Some(_) => (
-                "Members without data join when you start them. On each other machine that has old data",
-                "etcdutl reset".to_owned(),
-            ),
-            None => (
-                "Then, on each other machine, with or without old data",
-                format!("etcdutl reset --peer {url}"),
-            ),
-        };
+        let others = recovery::steps_on_other_machines(&peer_urls(self.config()));
         print(&format!(
-            "\nNext, on this machine:\n  {start}\n{others}:\n  {stop}\n  {reset} && {start}\n\
-             Last, restart the applications, because they may have cached writes that are lost.\n"
+            "\nNext, on this machine:\n  {}\nDo not restore or recover the other members. On each of their machines, with or without \
+             old data, run this for its own unit or manifest:{}\nLast, restart the applications, because they may have cached writes that are lost.\n",
+            self.installed.start_command(),
+            steps::lines_elsewhere(&self.installed, &others)
         ))
     }
 }
 
+/// Writes a file into `member` of the staged data directory.
+pub(super) fn write_own_file(staging: &Path, file: OwnFile, content: &[u8]) -> Outcome {
+    let write = || {
+        let dir = RealDir::create_for_tool(staging.join("member"), Some(owner_of(staging)?))?;
+        file.replace(&*dir, content)
+    };
+    write().map_err(|error| failure("write to", staging.display(), &error))
+}
+
 pub(super) fn print_kept(kept: Option<&Path>) -> Outcome {
-    match kept {
-        Some(path) => print(&format!("Its old data is in {}.\n", path.display())),
-        None => Ok(()),
-    }
+    let Some(kept) = kept else { return Ok(()) };
+    // Files on other volumes stay there.
+    let linked = ["member", "member/snap", "member/wal"].map(|part| kept.join(part).read_link());
+    let mut places = vec![kept.display().to_string()];
+    places.extend(linked.into_iter().flatten().map(|path| path.display().to_string()));
+    print(&format!("Its old data is in {}.\n", places.join(" and ")))
 }
 
 fn wait_until_stopped(

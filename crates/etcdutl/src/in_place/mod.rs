@@ -4,23 +4,27 @@
 //! `member`: find it, keep it from starting ─► `data`: read what it has ─► `peers`: ask the others ─► decide ─► ask the operator ─► `swap`
 //! ```
 //!
-//! `recover`, `restore` and `reset` each state their rule. The first two give a cluster of one with new IDs, so that no old member can
-//! disturb it. `reset` gives an empty member that joins at its next start.
+//! [`automation::recovery`] decides, and `steps` makes commands of its advice. `recover` and `restore` give a cluster of one with new IDs,
+//! so that no old member can disturb it. `reset` gives an empty member that joins at its next start.
 //!
 //! Invariants
 //! - no data is deleted: the old files stay in `DATA_DIR/old-TIME`, which is a data directory itself. Silence of the other members
 //!   is enough for a new cluster only because of that, and only with the operator's consent;
+//! - the directory is the member's: its unit or pod runs it directly, it has run there, or the operator has named the directory;
 //! - a refusal changes nothing, except that it completes the swap of a command that was killed;
 //! - the member cannot start while a command runs, or with a part of its files.
 //!
 //! Upstream: none.
 
 mod data;
+mod growth;
 mod member;
 mod peers;
+mod program;
 mod recover;
 mod reset;
 mod restore;
+mod steps;
 mod swap;
 
 use cmdline::{Failure, Flag, Flags, Kind, flag};
@@ -45,13 +49,13 @@ const STRANGERS: Flag = flag(
     "ignore-unknown-peers",
     Kind::Bool,
     "false",
-    "with --in-place: go on although a peer's port is open, and does not tell whose it is",
+    "with --in-place: continue even if an unidentified process listens on a peer's port",
 );
 const LOST_VOLUME: Flag = flag(
     "volume-is-lost",
     Kind::Bool,
     "false",
-    "go on although only one of the member's --data-dir and --wal-dir has its files",
+    "continue even if only one of the member's --data-dir and --wal-dir has its files",
 );
 const YES: Flag = flag("yes", Kind::Bool, "false", "change the member's data without asking");
 
@@ -91,13 +95,19 @@ pub(crate) const RESTORE_FLAGS: &[Flag] = &join::<
     { archived::RESTORE_FLAGS.len() + RESTORE_IN_PLACE.len() },
 >(archived::RESTORE_FLAGS, &RESTORE_IN_PLACE);
 pub(crate) const RESET_FLAGS: &[Flag] = &[
+    flag(
+        "data-dir",
+        Kind::Text,
+        "",
+        "confirm the data directory in the member's settings, if it is empty",
+    ),
     LOST_VOLUME,
     flag("dry-run", Kind::Bool, "false", "print the plan, and change nothing"),
     flag(
         "join-by-hand",
         Kind::Bool,
         "false",
-        "print the commands that add the member; for one that runs etcd, or retcd before 0.4",
+        "print the commands that add the member, even if it seems able to join by itself",
     ),
     flag(
         "peer",
@@ -110,20 +120,14 @@ pub(crate) const RESET_FLAGS: &[Flag] = &[
         "skip-revision-check",
         Kind::Bool,
         "false",
-        "go on although the running cluster is not known to be later than this data",
+        "continue even if the running cluster may lack writes of this member",
     ),
     YES,
 ];
 
 /// The flags whose values come from the member's settings instead.
-const TARGET_FLAGS: [&str; 6] = [
-    "data-dir",
-    "wal-dir",
-    "name",
-    "initial-cluster",
-    "initial-cluster-token",
-    "initial-advertise-peer-urls",
-];
+const TARGET_FLAGS: [&str; 5] =
+    ["wal-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
 
 /// `recover`, with or without `--in-place`.
 pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {

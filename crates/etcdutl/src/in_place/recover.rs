@@ -1,16 +1,14 @@
 //! `recover --in-place`: a new cluster from the member's data or from its backups, whichever has more.
 //!
-//! Both hold a beginning of the same raft log, so the higher index has all writes of the other. For example, the survivor was down for a
-//! minute, and its WAL ends at entry 500. The others went on, and uploaded entry 650: the backups are restored. Had the survivor been up,
-//! its WAL would end at entry 660, and the data would be used.
-//!
 //! A store that cannot be compared may have more, and its writes cannot be merged in later. So that stops the command.
 
+use automation::recovery::{self, Choice};
 use backup_format::{Catalog, Chain, MemberState, PlanError, Scope, Target};
 use bootstrap::quorum_loss::{Loss, RecoverOptions, Recovery};
 use cmdline::{Failure, Flags};
 
 use super::data::{Data, OwnData, own_paths};
+use super::growth::Watch;
 use super::member::{self, NewCluster, Stopped, peer_urls};
 use super::restore::{Bump, from_archive};
 use super::{confirm, peers, report};
@@ -25,6 +23,8 @@ struct Backups {
     archive: Archive,
     /// The chain that reaches furthest.
     last: Chain,
+    /// The same, for the decision.
+    facts: recovery::Backups,
 }
 
 pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
@@ -37,7 +37,7 @@ pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
     }
     let member = Stopped::claim(member::find(flags)?, flags)?;
     let own = OwnData::read(&member, flags, flags.bool("committed-only"))?;
-    peers::check_alone(&member, &own, flags)?;
+    let others = peers::check_alone(&member, own.facts(), flags)?;
 
     if !skips_own_data {
         check_not_bootstrapped_again(&member, &own)?;
@@ -46,7 +46,7 @@ pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
     // This is also how a repeated command ends.
     if !skips_own_data
         && let Some(data) = own.usable()
-        && data.is_whole_cluster(&peer_urls(member.config()))
+        && data.facts.is_whole_cluster(&peer_urls(member.config()))
         && !is_behind_backups(&member, data, flags)?
     {
         if !invocation.arguments.is_empty() {
@@ -62,16 +62,36 @@ pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
             "\nNothing to recover: {} is a cluster of one already, and its data is intact.\n",
             member.config().name
         ))?;
+        // The operator has chosen this cluster, and no other runs.
+        let mark = member.config().member_dir().join(backend::OwnFile::Superseded.name());
+        if mark.exists() && !flags.bool("dry-run") {
+            let line = format!(
+                "{} has given way to another cluster before. It will serve again.",
+                member.config().name
+            );
+            confirm(flags, &[line])?;
+            std::fs::remove_file(&mark)
+                .map_err(|error| crate::files::failure("remove", mark.display(), &error))?;
+        }
         return member.print_next_steps();
     }
 
     let bump = Bump::new(flags, &own)?;
     let data = add_other_directories(&member, own, invocation)?;
-    match read_backups(&member, &data, flags)? {
-        Some(backups) if backups.last.end().index > data.recovery.last_index => {
-            from_backups(&member, &data, &backups, bump, flags)
-        }
-        backups => from_data(&member, &data, backups.as_ref(), bump, flags),
+    let backups = read_backups(&member, &data, flags)?;
+    let choice = recovery::choose(&data.facts, backups.as_ref().map(|backups| backups.facts))
+        .map_err(|refusal| member.refused(&refusal))?;
+    let Some(backups) = &backups else { return from_data(&member, &data, None, bump, flags) };
+    let watch = Watch::begin(
+        &member,
+        (&backups.access, Some(backups.last.manifest.cluster_id)),
+        others,
+        flags,
+    )?;
+    watch.wait(&member, flags)?;
+    match choice {
+        Choice::Backups => from_backups(&member, &data, (backups, &watch), bump, flags),
+        Choice::Data => from_data(&member, &data, Some((backups, &watch)), bump, flags),
     }
 }
 
@@ -81,19 +101,20 @@ fn is_behind_backups(member: &Stopped, data: &Data, flags: &Flags) -> Result<boo
     if flags.bool("skip-backups") {
         return Ok(false);
     }
-    match find_backups(member, data, flags) {
-        Ok(backups) => {
-            Ok(backups.is_some_and(|backups| backups.last.end().index > data.recovery.last_index))
-        }
-        Err(why) => report("Backups", &format!("not compared: {}", why.text.unwrap_or_default()))
-            .map(|()| false),
-    }
+    let why = match find_backups(member, data, flags) {
+        Ok(backups) => match recovery::choose(&data.facts, backups.map(|backups| backups.facts)) {
+            Ok(choice) => return Ok(choice == Choice::Backups),
+            Err(refusal) => refusal.to_string(),
+        },
+        Err(why) => why.text.unwrap_or_default(),
+    };
+    report("Backups", &format!("not compared: {why}")).map(|()| false)
 }
 
 /// A member that lists only itself, like kubeadm's first node, bootstraps again on an empty disk. If a leader has then told it that its WAL
 /// is outdated, its real cluster is elsewhere, although neither its data nor its settings name a peer.
 fn check_not_bootstrapped_again(member: &Stopped, own: &OwnData) -> Outcome {
-    if own.members().len() != 1 || !member.config().has_log() {
+    if own.facts().is_none_or(|data| data.members.len() != 1) || !member.config().has_log() {
         return Ok(());
     }
     let (data, wal) = own_paths(member);
@@ -193,14 +214,16 @@ fn find_backups(member: &Stopped, data: &Data, flags: &Flags) -> Result<Option<B
         });
     };
     let is_replaced = catalog.current_timeline().is_some_and(|current| current != last.timeline);
-    if is_replaced && !flags.bool("skip-own-data") && !flags.bool("discard-later-cluster") {
-        return Err(Failure::error(
-            "a later cluster has replaced the one of this data. If that runs, join it with `etcdutl reset`. Otherwise recover one of \
-             its members, or run `etcdutl snapshot restore --in-place`. To go back to this data, add --discard-later-cluster.",
-        ));
+    let facts = recovery::Backups {
+        end: data.backup_end(&last),
+        are_replaced: is_replaced
+            && !flags.bool("skip-own-data")
+            && !flags.bool("discard-later-cluster"),
+    };
+    if !facts.are_replaced {
+        check_nothing_hidden(catalog, &last).map_err(|error| archive.explain(&error))?;
     }
-    check_nothing_hidden(catalog, &last).map_err(|error| archive.explain(&error))?;
-    Ok(Some(Backups { access, archive, last }))
+    Ok(Some(Backups { access, archive, last, facts }))
 }
 
 /// Fails if a damaged or unreadable chain may reach further than `last`.
@@ -216,7 +239,7 @@ fn check_nothing_hidden(catalog: &Catalog, last: &Chain) -> Result<(), Box<PlanE
 fn from_backups(
     member: &Stopped,
     data: &Data,
-    backups: &Backups,
+    (backups, watch): (&Backups, &Watch<'_>),
     bump: Bump,
     flags: &Flags,
 ) -> Outcome {
@@ -224,7 +247,7 @@ fn from_backups(
     let mut archive = Archive::open_with(&backups.access, flags, RESTORE_RETRY_TIMEOUT)?;
     archive.chain = Some(backups.last.id());
     let plan = archive.plan(Target::Latest)?.map_err(|error| archive.explain(&error))?;
-    if plan.end().index <= data.recovery.last_index {
+    if plan.end().index < backups.facts.end.index {
         return Err(Failure::error(
             "the backups have changed while they were read: repeat the command",
         ));
@@ -238,16 +261,17 @@ fn from_backups(
     if !confirm(flags, &lines)? {
         return Ok(());
     }
-    from_archive(member, &data.recovery.members, archive, &plan, bump)
+    from_archive(member, Some(&data.facts), (archive, &plan), bump, || watch.check(member, flags))
 }
 
 fn from_data(
     member: &Stopped,
     data: &Data,
-    backups: Option<&Backups>,
+    backups: Option<(&Backups, &Watch<'_>)>,
     bump: Bump,
     flags: &Flags,
 ) -> Outcome {
+    let (backups, watch) = backups.unzip();
     let recovery = &data.recovery;
     let reason = if backups.is_some() { ", which has all writes of the backups" } else { "" };
     let mut lines = vec![format!(
@@ -283,14 +307,21 @@ fn from_data(
         let Backups { archive, last, .. } = backups?;
         Some(MemberState::restored_from(&last.manifest, new_revision, &archive.catalog))
     };
-    member.create_cluster(&recovery.members, |target| {
+    member.create_cluster(Some(&data.facts), |target| {
         let written = data.survey.write(target, &options, successor).map_err(Failure::error)?;
         assert_eq!(
             written.last_index, recovery.last_index,
             "the result is the one that was compared and confirmed"
         );
         let founding = written.founding.expect("a member that was written has a cluster");
-        Ok(NewCluster { id: founding.cluster_id, state: format!("revision {}", written.revision) })
+        watch.map_or(Ok(()), |watch| watch.check(member, flags))?;
+        Ok(NewCluster {
+            id: founding.cluster_id,
+            state: format!("revision {}", written.revision),
+            source: data.facts.end,
+            first_revision: written.revision.saturating_add(options.revision_bump),
+            old_members: written.members,
+        })
     })
 }
 

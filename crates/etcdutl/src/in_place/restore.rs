@@ -3,18 +3,18 @@
 //! An operator who names a point or a file means to go back. One who asks for the latest state does not, so the command refuses if the
 //! member's own data has more.
 
+use automation::recovery;
 use backup_format::{Plan, Target};
 use bootstrap::RestoreOptions;
 use cmdline::{Failure, Flags};
 use launch::Installed;
-use machine::Member;
 
 use super::data::OwnData;
+use super::growth::Watch;
 use super::member::{self, NewCluster, Stopped, peer_urls};
 use super::{confirm, peers, report};
 use crate::archived::{self, Access, Archive, STORE_FLAGS};
 use crate::input::Input;
-use crate::restore::REVISION_BUMP;
 use crate::{Invocation, Outcome, print};
 
 /// The number that a new cluster adds to its revision.
@@ -38,8 +38,14 @@ impl Bump {
 }
 
 enum Source {
-    Store(Box<Archive>, Box<Plan>),
+    Store(Box<Stored>),
     File(Input),
+}
+
+/// A backup in a store.
+struct Stored {
+    archive: Archive,
+    plan: Plan,
 }
 
 pub(super) fn restore(invocation: &Invocation<'_>) -> Outcome {
@@ -47,8 +53,8 @@ pub(super) fn restore(invocation: &Invocation<'_>) -> Outcome {
     let installed = member::find(flags)?;
     // This lets the operator try a point while the cluster still serves.
     if flags.bool("dry-run") {
-        if let Source::Store(mut archive, plan) = open_source(&installed, invocation)? {
-            archive.ask_for_key(&plan)?;
+        if let Source::Store(mut stored) = open_source(&installed, invocation)? {
+            stored.archive.ask_for_key(&stored.plan)?;
         }
         return print(
             "This was a dry run: it has checked neither the backup's content nor the members.\n",
@@ -56,31 +62,81 @@ pub(super) fn restore(invocation: &Invocation<'_>) -> Outcome {
     }
     let member = Stopped::claim(installed, flags)?;
     let own = OwnData::read(&member, flags, false)?;
-    peers::check_alone(&member, &own, flags)?;
+    let others = peers::check_alone(&member, own.facts(), flags)?;
 
     let bump = Bump::new(flags, &own)?;
-    let source = open_source(&member.installed, invocation)?;
     let mut lines = vec![format!(
         "{} becomes a new cluster of one, from that backup. Later writes are lost.",
         member.config().name
     )];
-    if let Source::Store(_, plan) = &source
-        && plan.target == Target::Latest
-    {
-        check_own_data_has_no_more(&member, &own, plan)?;
-        lines.push(
-            "If another member still has its data, run `etcdutl recover --in-place` there instead."
-                .to_owned(),
-        );
+    let source = open_source(&member.installed, invocation)?;
+    if let Source::Store(stored) = &source {
+        if stored.plan.target == Target::Latest {
+            check_own_data_has_no_more(&member, &own, &stored.archive, &stored.plan)?;
+            lines.push(
+                "If another member still has its data, run `etcdutl recover --in-place` there instead."
+                    .to_owned(),
+            );
+        }
+        lines.extend(describe_other_cluster(&member, own.facts(), &stored.plan));
     }
-    let old_members = own.members().to_vec();
-    // It holds the key index of a database.
-    drop(own);
+    let old = into_facts(own);
+
+    // Whatever the source is, the member's own store counts. A rehearsal reads one that is not its own, while a cluster writes to it.
+    let own_store = Access::of_member(&member.installed);
+    let watch =
+        own_store.as_ref().map(|access| Watch::begin(&member, (access, None), others, flags));
+    let watch = match watch.transpose() {
+        Ok(watch) => watch,
+        // The restore must not depend on a store that it does not read.
+        Err(why) => {
+            let why = why.text.unwrap_or_default();
+            report(
+                "Warning",
+                &format!("cannot check that no cluster writes to the backup store: {why}"),
+            )?;
+            None
+        }
+    };
+    watch.as_ref().map_or(Ok(()), |watch| watch.wait(&member, flags))?;
     confirm(flags, &lines)?;
+    let check = || watch.map_or(Ok(()), |watch| watch.check(&member, flags));
     match source {
-        Source::Store(archive, plan) => from_archive(&member, &old_members, *archive, &plan, bump),
-        Source::File(file) => from_file(&member, &old_members, file, bump, flags),
+        Source::Store(stored) => {
+            from_archive(&member, old.as_ref(), (stored.archive, &stored.plan), bump, check)
+        }
+        Source::File(file) => {
+            check().and_then(|()| from_file(&member, old.as_ref(), file, bump, flags))
+        }
     }
+}
+
+/// Frees the key index of the data's database.
+fn into_facts(own: OwnData) -> Option<recovery::Data> {
+    own.facts().cloned()
+}
+
+/// Warns if the backup is not from the cluster of the data or, without data, from a member in the settings.
+fn describe_other_cluster(
+    member: &Stopped,
+    old: Option<&recovery::Data>,
+    plan: &Plan,
+) -> Option<String> {
+    let (writer, id) = (&plan.last().member_name, plan.last().cluster_id);
+    let difference = match old.and_then(|old| old.end.cluster_id) {
+        Some(own) if own == id.0 => return None,
+        Some(own) => format!(
+            "this member's data is of cluster {}. That is expected if you go back to before a recovery or a restore",
+            ids::ClusterId(own)
+        ),
+        None if member.config().initial_cluster.iter().any(|(name, _)| name == writer) => {
+            return None;
+        }
+        None => "this member's --initial-cluster has no such member".to_owned(),
+    };
+    Some(format!(
+        "THIS BACKUP IS FROM ANOTHER CLUSTER: {writer} wrote it in cluster {id}, and {difference}."
+    ))
 }
 
 /// Finds the backup, and says which it is.
@@ -122,49 +178,60 @@ fn open_source(installed: &Installed, invocation: &Invocation<'_>) -> Result<Sou
         Target::Time(_) | Target::Revision(_) | Target::Index(_) => plan.target.to_string(),
     };
     report("Backup", &format!("{state} in {}", access.url))?;
-    Ok(Source::Store(Box::new(archive), Box::new(plan)))
+    Ok(Source::Store(Box::new(Stored { archive, plan })))
 }
 
-/// Refuses to replace data that has writes after the end of the backups.
-///
-/// If the backups end at revision 700, data at 720 has such writes. Data at 1,000,000,700 has none: an earlier run has restored it.
-fn check_own_data_has_no_more(member: &Stopped, own: &OwnData, plan: &Plan) -> Outcome {
+fn check_own_data_has_no_more(
+    member: &Stopped,
+    own: &OwnData,
+    archive: &Archive,
+    plan: &Plan,
+) -> Outcome {
     let Some(data) = own.usable() else { return Ok(()) };
-    let end = plan.end();
-    let lead = data.recovery.revision.saturating_sub(end.revision);
-    if lead < 0 || lead % REVISION_BUMP == 0 {
-        return Ok(());
-    }
-    let keep = match data.is_whole_cluster(&peer_urls(member.config())) {
-        true => member.installed.start_command(),
-        false => "etcdutl recover --in-place".to_owned(),
-    };
-    Err(Failure::error(format!(
-        "nothing was changed, because this member's data is later than the backups. To keep it, run:\n  {keep}\n\
-         To restore the backups all the same, add: --chain {} --to-index {}",
-        plan.last().chain,
-        end.index
-    )))
+    let is_same_cluster = data.facts.end.cluster_id == Some(plan.last().cluster_id.0);
+    let chain = archive.catalog.chain(plan.last().chain).filter(|_| is_same_cluster);
+    let end = (plan.end().revision, chain.map(|chain| data.backup_end(chain)));
+    let flags = format!("--chain {} --to-index {}", plan.last().chain, plan.end().index);
+    recovery::check_restore_of_latest(&data.facts, &peer_urls(member.config()), end, flags)
+        .map_err(|refusal| member.refused(&refusal))
 }
 
+/// `check` is called after the download, and can still refuse.
 pub(super) fn from_archive(
     member: &Stopped,
-    old_members: &[Member],
-    mut archive: Archive,
-    plan: &Plan,
+    old: Option<&recovery::Data>,
+    (mut archive, plan): (Archive, &Plan),
     bump: Bump,
+    check: impl FnOnce() -> Outcome,
 ) -> Outcome {
     archive.ask_for_key(plan)?;
-    member.create_cluster(old_members, |target| {
+    member.create_cluster(old, |target| {
         let amount = |revision| bump.amount(revision, archive.highest_revision());
         let (restored, point) = archive.restore(plan, target, member.founding(), amount)?;
-        Ok(NewCluster { id: restored.founding.cluster_id, state: point.to_string() })
+        check()?;
+        // The catalogue has only the term of a chain's last entry.
+        let chain = archive.catalog.chain(plan.last().chain);
+        let term = chain
+            .filter(|chain| chain.end().index == point.index)
+            .map(|chain| chain.as_base().term);
+        Ok(NewCluster {
+            id: restored.founding.cluster_id,
+            state: point.to_string(),
+            source: recovery::Source {
+                cluster_id: Some(plan.last().cluster_id.0),
+                term: term.filter(|term| *term != 0),
+                revision: point.revision,
+                committed_revision: point.revision,
+            },
+            first_revision: restored.revisions.map_or(point.revision, |(_, after)| after),
+            old_members: restored.old_members,
+        })
     })
 }
 
 fn from_file(
     member: &Stopped,
-    old_members: &[Member],
+    old: Option<&recovery::Data>,
     file: Input,
     bump: Bump,
     flags: &Flags,
@@ -177,13 +244,25 @@ fn from_file(
         ..RestoreOptions::new(member.founding())
     };
     file.lock_or_warn();
-    member.create_cluster(old_members, |target| {
+    member.create_cluster(old, |target| {
         let restored = file
             .read(|source| bootstrap::restore_stream(source, target, &options))?
             .map_err(Failure::error)?;
         let state = restored
             .revisions
             .map_or("the file".to_owned(), |(before, _)| format!("revision {before}"));
-        Ok(NewCluster { id: restored.founding.cluster_id, state })
+        // Without a bump, the revision is unknown. No data is at revision 0, so nothing is then compared with it.
+        let (revision, first_revision) = restored.revisions.unwrap_or_default();
+        Ok(NewCluster {
+            id: restored.founding.cluster_id,
+            state,
+            source: recovery::Source {
+                revision,
+                committed_revision: revision,
+                ..Default::default()
+            },
+            first_revision,
+            old_members: restored.old_members,
+        })
     })
 }

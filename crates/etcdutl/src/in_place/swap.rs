@@ -21,7 +21,7 @@ use std::os::unix::fs::{
 };
 use std::path::{Path, PathBuf};
 
-use backend::DB_FILE;
+use backend::{DB_FILE, OwnFile};
 use cmdline::Failure;
 use config::Config;
 
@@ -82,6 +82,18 @@ impl Swap {
             return Err(Failure::error("run this command as root, or as the member's user"));
         }
         Ok(Self { data: config.data_dir.clone(), wal: config.wal_path(), owner })
+    }
+
+    pub(super) fn owner(&self) -> Owner {
+        self.owner
+    }
+
+    /// Returns whether the old WAL would stay inside a separate WAL directory, whose content etcd deletes when it creates a WAL.
+    pub(super) fn keeps_wal_inside(&self) -> Result<bool, Failure> {
+        Ok(self.has_separate_wal()
+            && !self.wal.is_symlink()
+            && !self.can_move_beside_wal()
+            && !self.old_files(Part::Wal)?.is_empty())
     }
 
     /// Returns whether the member has a database, a raft snapshot or a WAL.
@@ -161,12 +173,12 @@ impl Swap {
             self.create_kept_dir(part, name)?;
         }
         // The list of an earlier reset is no data.
-        let join = backend::OwnFile::Join.name();
+        let lists = [OwnFile::Join.name(), OwnFile::Reset.name()];
         for part in Part::ALL.into_iter().rev() {
             for file in self.old_files(part)?.iter().rev() {
                 let from = self.dir(part).join(file);
                 let to = part.under(&kept).join(file);
-                if file == join {
+                if lists.iter().any(|list| file == list) {
                     fs::remove_file(&from).map_err(failed("remove", &from))?;
                 } else if to.exists() {
                     return Err(Failure::error(format!(
@@ -190,7 +202,8 @@ impl Swap {
         self.create_dir(&nearby)?;
         let placed = match fs::rename(&nearby, &wanted) {
             Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
-                symlink(&nearby, &wanted)
+                // Not through the member's own link, which etcd replaces.
+                fs::canonicalize(&nearby).and_then(|real| symlink(real, &wanted))
             }
             renamed => renamed,
         };
@@ -317,7 +330,24 @@ impl Swap {
 
     /// Returns the place for the old files of a part that is on another volume.
     fn nearby_dir(&self, part: Part, name: &str) -> PathBuf {
+        if part == Part::Wal && self.has_separate_wal() && self.can_move_beside_wal() {
+            let own = self.wal.file_name().unwrap_or_default().to_string_lossy();
+            return self.wal.with_file_name(format!("{own}.{name}"));
+        }
         self.dir(part).join(format!("{name}.files"))
+    }
+
+    fn has_separate_wal(&self) -> bool {
+        self.wal != Part::Wal.under(&self.data)
+    }
+
+    /// Returns whether files can be renamed from the WAL directory into its parent. Renaming `.` always fails, but the kernel compares the
+    /// mounts first.
+    fn can_move_beside_wal(&self) -> bool {
+        let parent = parent_of(&self.wal);
+        let renamed = fs::rename(self.wal.join("."), parent.join("."));
+        !renamed.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices)
+            && rustix::fs::access(parent, rustix::fs::Access::WRITE_OK).is_ok()
     }
 
     fn guard(&self) -> PathBuf {

@@ -3,9 +3,11 @@
 use std::error::Error;
 use std::path::Path;
 
+use automation::recovery::BackupEnd;
 use backend::OwnFile;
 use backup_format::{Catalog, Chain, ChainId, HistoryIds, MemberState, Point, Scope, Target};
 use backup_store::{BlockingStore, Identities, Location, Options, Store};
+use bootstrap::quorum_loss::Survey;
 use vfs::real::RealDir;
 
 use super::CALLER;
@@ -16,12 +18,12 @@ pub(super) struct Backups {
     pub(super) url: String,
     catalog: Catalog,
     /// The old cluster's chain that reaches furthest.
-    last: Option<ChainId>,
+    last: Option<(ChainId, BackupEnd)>,
 }
 
 impl Backups {
     /// Returns the store that this data directory remembers.
-    pub(super) fn find(data: &Path) -> Option<Self> {
+    pub(super) fn find(data: &Path, survey: &Survey) -> Option<Self> {
         // A recovery must not depend on the store.
         let warn = |error: Box<dyn Error>| {
             let fields = [("error", log::text(&error.to_string()))];
@@ -30,7 +32,7 @@ impl Backups {
         let history = History::read(data).map_err(warn).ok()??;
         let url = history.store()?.clone();
         let catalog = list_folder(&url).map_err(warn).unwrap_or_default();
-        let last = history.last_chain(&catalog).map(Chain::id);
+        let last = history.last_chain(&catalog).map(|chain| (chain.id(), end_of(chain, survey)));
         Some(Self { url, catalog, last })
     }
 
@@ -39,17 +41,27 @@ impl Backups {
         self.last.is_some() && self.catalog.problems.is_empty()
     }
 
-    /// Returns the store's last state, if that is later than the entry `index`.
+    /// Returns the store's last state, if that has entries which a result that ends with the entry `index` lacks.
     pub(super) fn later(&self, index: u64) -> Option<(ChainId, Point)> {
-        let last = self.catalog.chain(self.last?)?;
-        (last.end().index > index).then(|| (last.id(), last.end()))
+        let (id, end) = self.last?;
+        Some((id, self.catalog.chain(id)?.end())).filter(|_| end.has_more_than(index))
     }
 
     /// Returns the state that makes the new cluster the successor of these backups, if it has all their writes.
     pub(super) fn successor(&self, index: u64, new_revision: i64) -> Option<MemberState> {
-        let last = &self.catalog.chain(self.last?)?.manifest;
+        let last = &self.catalog.chain(self.last?.0)?.manifest;
         (self.is_compared() && self.later(index).is_none())
             .then(|| MemberState::restored_from(last, new_revision, &self.catalog))
+    }
+}
+
+/// Returns the end of a chain of the surveyed cluster.
+pub(crate) fn end_of(chain: &Chain, survey: &Survey) -> BackupEnd {
+    let index = chain.end().index;
+    BackupEnd {
+        index,
+        term: chain.as_base().term,
+        uncommitted_term: survey.uncommitted_term(index),
     }
 }
 

@@ -46,7 +46,7 @@ pub(crate) const FLAGS: &[Flag] = &[
         "data-dir",
         Kind::Text,
         "",
-        "data directory to create; required without --dry-run or --in-place",
+        "data directory to create; required without --dry-run. With --in-place, it confirms the member's",
     ),
     flag("dry-run", Kind::Bool, "false", "report what would be recovered, and write nothing"),
     flag(
@@ -126,7 +126,8 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
     log::info(CALLER, "checking databases and WALs", &[("directories", sources.len().to_string())]);
     let survey = quorum_loss::examine(sources).map_err(Failure::error)?;
     let contents = survey.contents();
-    let stores: Vec<_> = contents.iter().filter_map(|old| Backups::find(&old.path)).collect();
+    let stores: Vec<_> =
+        contents.iter().filter_map(|old| Backups::find(&old.path, &survey)).collect();
     let successor = |index, revision| backups::furthest(&stores, index)?.successor(index, revision);
     let mut recovery = match places.filter(|_| !flags.bool("dry-run")) {
         None => survey.dry_run(&options).map_err(Failure::error)?,
@@ -142,7 +143,16 @@ pub(crate) fn recover(invocation: &Invocation<'_>) -> Outcome {
     if let Some((_, end)) = backups.and_then(|store| store.later(recovery.last_index))
         && !matches!(recovery.loss, Loss::Known(_))
     {
-        recovery.loss = Loss::Known(recovery.last_index + 1..=end.index);
+        // Backups that end earlier have replaced some of the uncommitted entries.
+        let first = match end.index > recovery.last_index {
+            true => recovery.last_index + 1,
+            false => (1..=end.index)
+                .rev()
+                .take_while(|index| survey.uncommitted_term(*index).is_some())
+                .last()
+                .unwrap_or(end.index),
+        };
+        recovery.loss = Loss::Known(first..=end.index);
     }
     let report = Report {
         flags,

@@ -384,6 +384,24 @@ pub fn next_change(
     Ok(Change::Remove(predecessor.id))
 }
 
+/// Names the cause of a refused change, if that is a voter to which no running member is connected.
+#[must_use]
+pub fn explain_refusal(wait: Wait, joiner: &Joiner, cluster: &Cluster, members: &[Member]) -> Wait {
+    let is_down = |member: &&Member| {
+        !has_url(member, &joiner.peer_urls)
+            && !cluster.running.contains(&member.name)
+            && cluster.statuses.iter().all(|status| !status.connected_members.contains(&member.id))
+    };
+    match (wait, voters(members).find(is_down)) {
+        (Wait::Unhealthy(_), Some(member)) if !cluster.statuses.is_empty() => Wait::MemberDown {
+            id: MemberId(member.id),
+            name: if member.name.is_empty() { "the unstarted member" } else { &member.name }.into(),
+            urls: member.peer_urls.join(","),
+        },
+        (wait, _) => wait,
+    }
+}
+
 /// Checks that the cluster reaches this process in place of the member `id`. A clone of a running member fails here.
 fn check_is_gone(
     id: u64,

@@ -10,6 +10,7 @@
 //! | [`defrag`] | when a member defragments, and when it clears its NOSPACE alarm | `server::tasks::auto_defrag` |
 //! | [`space`] | what follows from a shortage of disk space: a leadership transfer, the NOSPACE alarm, refusing clients | `server::tasks::space` |
 //! | [`pre_stop`] | whether the member of a deleted pod may stop | `server::http::pre_stop`, and the hook in `entrypoint` |
+//! | [`recovery`] | what a recovery, a restore in place and a reset do, and how members start afterwards | `etcdutl`, `server::member` |
 //! | [`reconfigure`] | the steps of `member replace` and `member shrink` | `etcdctl` |
 //!
 //! Members learn about each other from their [`MemberStatus`]. Nothing here is replicated, and a restart forgets all of it.
@@ -25,6 +26,7 @@ mod leader_priority;
 pub mod pre_stop;
 mod promotion;
 pub mod reconfigure;
+pub mod recovery;
 pub mod repair;
 pub mod scrub;
 pub mod space;

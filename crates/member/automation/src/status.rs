@@ -3,6 +3,8 @@
 use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId};
 use serde::{Deserialize, Serialize};
 
+use crate::recovery::Recovered;
+
 /// The path of the status on the peer port.
 pub const STATUS_PATH: &str = "/retcd/status";
 
@@ -101,6 +103,12 @@ pub struct MemberStatus {
     /// The member's pod was deleted. It stops as soon as [the quorum allows](crate::pre_stop).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,
+    /// The member has not begun to serve clients. Releases before 0.5 do not tell.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_starting: bool,
+    /// The record of the recovery or restore that has made this member a new cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub recovered: Option<Box<Recovered>>,
 }
 
 /// Whether a database is independent of those of the other members. The names are those that release 0.1.0 reads.

@@ -24,7 +24,7 @@ pub(super) struct Identity {
     /// The marker that the store had at the last survey or backup.
     pub(super) marker: Option<StoreId>,
     /// All markers at the last survey.
-    listed_markers: Vec<StoreId>,
+    pub(super) listed_markers: Vec<StoreId>,
     /// The markers of archiving peers, each with the number of surveys that have not found it.
     missed_markers: BTreeMap<StoreId, u8>,
 }

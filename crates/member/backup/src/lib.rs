@@ -257,6 +257,12 @@ impl Backups {
         self.identity.marker
     }
 
+    /// Returns all markers that the member has found in its store. Members that began together may each have written one.
+    #[must_use]
+    pub fn markers(&self) -> Vec<StoreId> {
+        self.identity.marker.iter().chain(&self.identity.listed_markers).copied().collect()
+    }
+
     /// Returns the current problems.
     #[must_use]
     pub fn problems(&self) -> &Problems {

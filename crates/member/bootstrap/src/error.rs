@@ -119,7 +119,7 @@ pub enum Error {
     /// The data directory has the files of a restore that was killed, and no member.
     #[error(
         "{path}: a restore into this data directory did not finish: run 'etcdutl snapshot restore' again, or the 'etcdutl recover' or \
-         'etcdutl reset' that was interrupted; to start without the snapshot's data, delete this directory, and the files of a separate --wal-dir"
+         'etcdutl reset' that was interrupted"
     )]
     UnfinishedRestore {
         /// The directory that the restore left.

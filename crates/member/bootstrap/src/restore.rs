@@ -77,6 +77,8 @@ pub struct Restored {
     pub member_id: u64,
     /// The revisions before and after [`RestoreOptions::revision_bump`], if it was asked for.
     pub revisions: Option<(i64, i64)>,
+    /// The members of the cluster that the database is from.
+    pub old_members: Vec<machine::Member>,
 }
 
 /// The reason why a backup cannot be restored, or made. Nothing is left of the attempt.
@@ -250,7 +252,8 @@ fn build(
     check_is_etcd(&dirs.snap, backend::DB_FILE)?;
 
     let founding_log = FoundingLog::new(&founding, options.version);
-    let revisions = rewrite_rows(&dirs.snap, &founding, &founding_log, options.revision_bump)?;
+    let Rewritten { revisions, old_members } =
+        rewrite_rows(&dirs.snap, &founding, &founding_log, options.revision_bump)?;
     wal::snap::save(&dirs.snap, &founding_log.snapshot(&founding))?;
     let metadata = Metadata { node_id: member_id, cluster_id: founding.cluster_id.0 };
     founding_log.write_log(&dirs.wal_parent, &dirs.wal_name, &metadata, &options.wal)?;
@@ -262,7 +265,13 @@ fn build(
             file.name(),
         ))?;
     }
-    Ok(Restored { founding, member_id, revisions })
+    Ok(Restored { founding, member_id, revisions, old_members })
+}
+
+/// See [`Restored`].
+struct Rewritten {
+    revisions: Option<(i64, i64)>,
+    old_members: Vec<machine::Member>,
 }
 
 /// Replaces the members of the old cluster in the database, and increases the revision if that is asked for. All in one commit.
@@ -271,12 +280,14 @@ fn rewrite_rows(
     founding: &Founding,
     founding_log: &FoundingLog,
     revision_bump: i64,
-) -> Result<Option<(i64, i64)>, RestoreError> {
+) -> Result<Rewritten, RestoreError> {
     let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
     let mut rows = mvcc::RowCheck::default();
     let (mut writer, _) = backend::open_keeping_leftovers(snap, &options, &mut rows)?;
     writer.view().refuse_damage()?;
     backend::remove_leftovers(snap)?;
+    // A restore needs none of these rows, so it also takes a backup in which they are malformed.
+    let old_members = members::all(&writer.view()).unwrap_or_default();
     members::clear(&mut writer)?;
     for member in &founding.members {
         members::put(&mut writer, member);
@@ -288,7 +299,7 @@ fn rewrite_rows(
     rows.finish(&writer.view()).map_err(machine::OpenError::from)?;
     writer.restart_log(founding_log.last);
     writer.take_commit().expect("no other job was taken from this writer").run()?;
-    Ok(revisions)
+    Ok(Rewritten { revisions, old_members })
 }
 
 /// Adds a row without a key at a higher revision, and schedules a compaction there: the member runs it when it starts. Returns

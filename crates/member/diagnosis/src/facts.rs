@@ -1,6 +1,6 @@
 //! The facts about one member.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -158,6 +158,9 @@ pub struct Volume {
     /// The size of `member/db.damaged`, if a repair has left that file there.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damaged_file_bytes: Option<u64>,
+    /// The directories with earlier data that a recovery, a reset or a removal has left there, and their sizes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub kept_bytes: BTreeMap<String, u64>,
 }
 
 /// The file descriptors of a process.
@@ -323,6 +326,9 @@ pub struct Backups {
     pub store_arguments: Vec<String>,
     /// The cluster's backups share one of these ids.
     pub history_ids: Vec<String>,
+    /// The markers that the member has found in its store. Releases before 0.5 send none.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub store_markers: BTreeSet<String>,
 }
 
 /// A backup that an operator has asked for.

@@ -6,8 +6,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use automation::join::{Cluster, Peer, Reply, Wait};
+use automation::recovery::Address;
 use client::Client;
 use config::{AutoJoin, Config, JoinPassword, Url};
 use http::StatusCode;
@@ -49,6 +51,48 @@ pub fn tool_dialler(config: &Config) -> Result<Dialler, tls::Error> {
         false => None,
     };
     Ok(Dialler::new(config.peer_dial_limit(), connector).coming_from(config.local_address()))
+}
+
+/// Converts the entries of `--initial-cluster`.
+#[must_use]
+pub fn addresses(list: &[(String, Vec<Url>)]) -> Vec<Address> {
+    list.iter()
+        .map(|(name, urls)| (name.clone(), urls.iter().map(Url::to_string).collect()))
+        .collect()
+}
+
+/// Sends `GET /members` to all these members at once, and gets the status of those that respond within `limit`.
+pub async fn ask(client: &Arc<PeerClient>, list: Vec<Address>, limit: Duration) -> Vec<Peer> {
+    let mut requests = JoinSet::new();
+    for (name, urls) in list {
+        let client = Arc::clone(client);
+        requests.spawn(async move {
+            let mut reply = Reply::Silent("no peer URL".to_owned());
+            let mut status = None;
+            for url in &urls {
+                reply = match client.get(url, "/members", limit).await {
+                    Ok(response) => read_reply(&response),
+                    Err(error) => Reply::Silent(error.to_string()),
+                };
+                if let Reply::Running { cluster_id, .. } = reply {
+                    let cluster_id = ClusterId(cluster_id);
+                    status = peer::ask_status(&client, url, cluster_id).await.known().cloned();
+                }
+                if !matches!(reply, Reply::Silent(_)) {
+                    break;
+                }
+            }
+            Peer { name, urls, reply, status }
+        });
+    }
+    let mut peers = requests.join_all().await;
+    peers.sort_by(|one, other| one.name.cmp(&other.name));
+    peers
+}
+
+/// Like [`ask`], on new connections.
+pub async fn ask_with(dialler: Dialler, list: Vec<Address>, limit: Duration) -> Vec<Peer> {
+    ask(&Arc::new(PeerClient::new(dialler)), list, limit).await
 }
 
 /// The response of a cluster that has a quorum.
@@ -103,33 +147,7 @@ impl<'a> Requests<'a> {
 
     /// Sends `GET /members` to all these names and peer URLs at once.
     pub async fn ask(&self, list: &[(String, Vec<Url>)]) -> Vec<Peer> {
-        let limit = self.config.peer_dial_limit();
-        let mut requests = JoinSet::new();
-        for (name, urls) in list {
-            let (name, client) = (name.clone(), Arc::clone(&self.peers));
-            let urls: Vec<String> = urls.iter().map(ToString::to_string).collect();
-            requests.spawn(async move {
-                let mut reply = Reply::Silent("no peer URL".to_owned());
-                let mut status = None;
-                for url in &urls {
-                    reply = match client.get(url, "/members", limit).await {
-                        Ok(response) => read_reply(&response),
-                        Err(error) => Reply::Silent(error.to_string()),
-                    };
-                    if let Reply::Running { cluster_id, .. } = reply {
-                        let cluster_id = ClusterId(cluster_id);
-                        status = peer::ask_status(&client, url, cluster_id).await.known().cloned();
-                    }
-                    if !matches!(reply, Reply::Silent(_)) {
-                        break;
-                    }
-                }
-                Peer { name, urls, reply, status }
-            });
-        }
-        let mut peers = requests.join_all().await;
-        peers.sort_by(|one, other| one.name.cmp(&other.name));
-        peers
+        ask(&self.peers, addresses(list), self.config.peer_dial_limit()).await
     }
 
     /// Returns the linearizable member list, which only a cluster with a quorum can give.

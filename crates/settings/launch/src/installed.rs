@@ -1,21 +1,21 @@
 //! Finds the member that is installed on this machine, and reads its settings with the paths of the host.
 //!
-//! The caller is about to change that member's data. So nothing is guessed: two members, or a directory or URL that is known only at the
-//! member's start, are errors.
+//! The caller is about to change that member's data. So two members, or a directory or URL that is known only at the member's start, are
+//! errors. A unit is read as the running systemd has loaded it. Wrappers, container runtimes and the users of a settings file cannot be
+//! asked, so the caller needs more evidence unless the result [is exact](Installed::is_exact).
 
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
 
 use config::{Config, JoinPassword};
 use config_reader::Notice;
-use gotext::shell_quote;
 
+use crate::supervisor::{ENABLED_DIR, MANIFESTS_DIR, is_in_pod, quoted};
+use crate::systemctl::Loaded;
 use crate::systemd::{UNIT_DIRS, USER_NOTE};
 use crate::{Error, Launch, Outcome, Supervisor, Variables, io_error, locate_tls_files};
 
 const UNIT: &str = "etcd.service";
-/// The kubelet runs the pods in this directory. An operator stops one by moving its manifest to the parent directory.
-const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
 const MANIFESTS: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", "/etc/kubernetes/etcd.yaml"];
 /// These count only without a unit or a manifest, which would name the file if it were in use.
 const CONFIG_FILES: [&str; 4] = [
@@ -24,6 +24,9 @@ const CONFIG_FILES: [&str; 4] = [
     "/etc/etcd/etcd.yml",
     "/etc/etcd/etcd.yaml",
 ];
+
+const ADVICE: &str = "Write the member's settings as ETCD_ variables into a file, with the host's paths and not a container's, and pass \
+    that as --settings";
 
 /// The reason why this machine's member is unknown.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +40,19 @@ pub enum NotFound {
          file in /etc/etcd. Run this command on a member's machine, or name the member's unit, manifest or configuration file with --settings"
     )]
     Nowhere,
+    /// The same, in a pod.
+    #[error(
+        "this is a pod, whose member cannot be stopped from inside. With the Helm chart, save a snapshot on a remaining member, and install \
+         a release that restores it: see \"Restore\" in reference/chart.md of the manual. To work on a claim that no member uses, name a \
+         file with the member's settings with --settings"
+    )]
+    InPod,
+    /// The only unit is that of a package which may be installed just for its tools.
+    #[error(
+        "found no member on this machine: {0} is not configured or enabled, and has no data. Name the member's unit, manifest or \
+         configuration file with --settings"
+    )]
+    Unused(PathBuf),
     /// Each of these lines selects one of several members.
     #[error("this machine has several members. Choose one:\n{}", .0.join("\n"))]
     Several(Vec<String>),
@@ -64,9 +80,26 @@ pub struct Installed {
     pub user: Option<String>,
     /// The reasons why the member may get other settings than these.
     pub doubts: Vec<String>,
+    /// Whether the member is known to get these settings and to see the host's directories: a unit or a static pod runs it directly.
+    pub is_exact: bool,
+    /// Whether its unit was changed, and systemd would still start it with the old settings. [`Self::config`] has those.
+    pub needs_reload: bool,
+    /// The program that runs it.
+    pub runs: Runs,
     /// The form of its settings.
     form: Form,
-    supervisor: Supervisor,
+    pub(crate) supervisor: Supervisor,
+}
+
+/// The program of a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Runs {
+    /// A binary of the host: an absolute path, or a name to search for.
+    Binary(PathBuf),
+    /// A container image.
+    Image(String),
+    /// The file does not say.
+    Unknown,
 }
 
 enum Form {
@@ -83,11 +116,14 @@ impl Installed {
         if files.is_empty() {
             files.extend(CONFIG_FILES.into_iter().map(PathBuf::from).filter(|file| file.exists()));
         }
+        if files.is_empty() && is_in_pod() {
+            return Err(NotFound::InPod);
+        }
         Self::choose(&files)
     }
 
-    /// Returns the only member that these files describe. A unit that nobody has configured gives way to any other member: the package
-    /// may be installed only for its tools, as on a node of kubeadm.
+    /// Returns the only member that these files describe. A unit that nobody has configured is no member: the package may be
+    /// installed only for its tools, as on a node of kubeadm.
     fn choose(files: &[PathBuf]) -> Result<Self, NotFound> {
         let mut members: Vec<Self> = Vec::new();
         for file in files {
@@ -110,23 +146,49 @@ impl Installed {
             };
             return Err(NotFound::Several(members.iter().map(line).collect()));
         }
-        members.pop().ok_or(NotFound::Nowhere)
+        let member = members.pop().ok_or(NotFound::Nowhere)?;
+        let mut client_urls = member.config.advertise_client_urls.iter();
+        let is_configured = member.config.backup.is_some()
+            || client_urls.any(|url| url.to_string() != "http://localhost:2379");
+        if member.supervisor == Supervisor::Systemd
+            && !(member.is_in_use() || is_configured || member.is_enabled())
+        {
+            return Err(NotFound::Unused(member.file));
+        }
+        Ok(member)
     }
 
     /// Reads a unit, a pod's manifest, a configuration file or an environment file.
     pub fn read(file: &Path) -> Result<Self, NotFound> {
         let file = path::absolute(file).map_err(io_error("open", file))?;
-        let mut launch = read_launch(&file)?;
+        let (mut launch, needs_reload) = read_as_started(&file)?;
         let variables = launch.variables.clone();
         let (config, form) = match read_config(&mut launch) {
             Ok(read) => read,
             Err(why) => return Err(NotFound::Unusable { file, why }),
         };
+        let is_private = |dir: &PathBuf| dir.starts_with("/tmp") || dir.starts_with("/var/tmp");
+        if launch.has_private_tmp
+            && [config.data_dir.clone(), config.wal_path()].iter().any(is_private)
+        {
+            launch.notes.push((Outcome::Unchecked, "the effect of PrivateTmp=".to_owned()));
+        }
+        // The default of `--data-dir` in a unit's default directory suggests settings that only a start creates.
+        if launch.has_preparation && config.data_dir == Path::new(&format!("/{}.etcd", config.name))
+        {
+            launch
+                .notes
+                .push((Outcome::Unchecked, "where the member gets its --data-dir".to_owned()));
+        }
+        let mut is_exact = launch.is_direct;
         let mut doubts = Vec::new();
         for (outcome, note) in launch.notes {
             match outcome {
                 Outcome::Unchecked if note.starts_with(USER_NOTE) => {}
-                Outcome::Unchecked => doubts.push(format!("not checked: {note}")),
+                Outcome::Unchecked => {
+                    is_exact = false;
+                    doubts.push(format!("not checked: {note}"));
+                }
                 Outcome::Ok | Outcome::Warning | Outcome::Failed => doubts.push(note),
             }
         }
@@ -135,7 +197,17 @@ impl Installed {
             (Form::Variables, Some(path)) => path,
             (Form::Variables | Form::Flags, _) => file.clone(),
         };
+        let runs = match (launch.image, launch.program) {
+            (Some(image), _) => Runs::Image(image),
+            (None, Some(program)) if launch.is_direct || program.starts_with('/') => {
+                Runs::Binary(program.into())
+            }
+            (None, _) => Runs::Unknown,
+        };
         Ok(Self {
+            is_exact,
+            needs_reload,
+            runs,
             file,
             settings_file,
             config,
@@ -160,48 +232,6 @@ impl Installed {
         urls.iter().all(|url| url.to_string() == "http://localhost:2380")
     }
 
-    /// Returns whether it is a pod whose manifest was moved away. The kubelet needs a while to notice that.
-    #[must_use]
-    pub fn is_pod_being_stopped(&self) -> bool {
-        self.supervisor == Supervisor::Kubelet && !self.file.starts_with(MANIFESTS_DIR)
-    }
-
-    /// Returns the command that stops the member, or else an instruction.
-    #[must_use]
-    pub fn stop_command(&self) -> String {
-        match self.supervisor {
-            Supervisor::Systemd => format!("systemctl stop {}", self.unit()),
-            Supervisor::Kubelet => format!("mv {} /etc/kubernetes/", MANIFESTS[0]),
-            Supervisor::Unknown => "(stop the member)".to_owned(),
-        }
-    }
-
-    /// Returns the command that starts the member, or else an instruction.
-    #[must_use]
-    pub fn start_command(&self) -> String {
-        match self.supervisor {
-            Supervisor::Systemd if self.is_enabled() => format!("systemctl start {}", self.unit()),
-            Supervisor::Systemd => format!("systemctl enable --now {}", self.unit()),
-            Supervisor::Kubelet if self.is_pod_being_stopped() => {
-                format!("mv {} {MANIFESTS_DIR}/", quoted(&self.file))
-            }
-            Supervisor::Kubelet => "systemctl restart kubelet".to_owned(),
-            Supervisor::Unknown => "(start the member)".to_owned(),
-        }
-    }
-
-    /// Returns the command that shows the end of the member's log.
-    #[must_use]
-    pub fn log_command(&self) -> String {
-        match self.supervisor {
-            Supervisor::Systemd => format!("journalctl -u {} -n 30 --no-pager", self.unit()),
-            Supervisor::Kubelet => {
-                "tail -n 30 /var/log/pods/kube-system_etcd-*/etcd/*.log".to_owned()
-            }
-            Supervisor::Unknown => "journalctl -t etcd -n 30 --no-pager".to_owned(),
-        }
-    }
-
     /// Returns a setting in the form that this member's other settings have.
     #[must_use]
     pub fn setting(&self, flag: &str, value: &str) -> String {
@@ -211,31 +241,51 @@ impl Installed {
             Form::ConfigFile(_) => format!("{flag}: {value}"),
         }
     }
-
-    fn is_enabled(&self) -> bool {
-        let name = self.file.file_name().unwrap_or_default();
-        Path::new("/etc/systemd/system/multi-user.target.wants").join(name).exists()
-    }
-
-    fn unit(&self) -> String {
-        shell_quote(&self.file.file_stem().unwrap_or_default().to_string_lossy())
-    }
 }
 
-fn quoted(path: &Path) -> String {
-    shell_quote(&path.to_string_lossy())
+/// Reads a file, as systemd has loaded it if it is a unit. Also returns whether the files would give other settings after a reload.
+fn read_as_started(file: &Path) -> Result<(Launch, bool), NotFound> {
+    let mut written = read_launch(file, None)?;
+    let is_unit = written.supervisor == Supervisor::Systemd;
+    let Some(loaded) = is_unit.then(|| Loaded::ask(file)).flatten() else {
+        return Ok((written, false));
+    };
+    if !loaded.is_from(file) {
+        let other = loaded.file().display();
+        if UNIT_DIRS.iter().any(|dir| file.starts_with(dir)) {
+            let why = format!(
+                "systemd uses {other} instead. Name that, or run `systemctl daemon-reload`"
+            );
+            return Err(NotFound::Unusable { file: file.to_owned(), why });
+        }
+        written.notes.push((Outcome::Unchecked, format!("{other}, which systemd uses instead")));
+        return Ok((written, false));
+    }
+    let launch = read_launch(file, Some(&loaded))?;
+    let settings = |launch: &Launch| {
+        let mut variables = launch.variables.clone();
+        variables.retain(|name, _| name.starts_with("ETCD_"));
+        (launch.arguments.clone(), variables, launch.program.clone(), launch.directory.clone())
+    };
+    let needs_reload = loaded.needs_reload() && settings(&launch) != settings(&written);
+    Ok((launch, needs_reload))
 }
 
-fn read_launch(file: &Path) -> Result<Launch, Error> {
+fn read_launch(file: &Path, loaded: Option<&Loaded>) -> Result<Launch, Error> {
     let bytes = textfile::read_bytes(file, textfile::BYTES_MAX).map_err(io_error("open", file))?;
-    Launch::of_file(file, &bytes)
+    Launch::read(file, &bytes, loaded)
 }
 
-/// Returns `etcd.service`, and then the units such as `etcd-events.service` that run a member too.
+/// Returns `etcd.service`, and then the units such as `etcd-events.service` that run a member too. A template's instance or a container counts
+/// if it is enabled.
 fn member_units() -> Vec<PathBuf> {
     let mut by_name = BTreeMap::new();
     // Most systems lack some of these directories.
-    for entry in UNIT_DIRS.into_iter().flat_map(std::fs::read_dir).flatten().flatten() {
+    let enabled = std::fs::read_dir(ENABLED_DIR).into_iter().flatten().flatten();
+    let instances = enabled.filter(|entry| entry.file_name().to_string_lossy().contains('@'));
+    for entry in
+        instances.chain(UNIT_DIRS.into_iter().flat_map(std::fs::read_dir).flatten().flatten())
+    {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_service = name.ends_with(".service") && !name.ends_with("@.service");
         // The mask of a unit is no file, so it does not hide the settings.
@@ -244,10 +294,19 @@ fn member_units() -> Vec<PathBuf> {
         }
     }
     let mut units = Vec::from_iter(by_name.remove(UNIT));
-    for unit in by_name.into_values() {
-        // A link is an alias, such as Debian's etcd2.service.
-        if !unit.is_symlink()
-            && read_launch(&unit).is_ok_and(|launch| launch.is_direct && !launch.is_proxy)
+    for (name, unit) in by_name {
+        let runs_member = |launch: Launch| {
+            let is_container = launch.volumes.is_some()
+                && Path::new(ENABLED_DIR).join(&name).exists()
+                && launch
+                    .arguments
+                    .iter()
+                    .any(|word| word.starts_with("--initial-") || word.starts_with("--listen-"));
+            (launch.is_direct || is_container) && !launch.is_proxy
+        };
+        // Any other link is an alias, such as Debian's etcd2.service.
+        if (!unit.is_symlink() || name.contains('@'))
+            && read_launch(&unit, None).is_ok_and(runs_member)
         {
             units.push(unit);
         }
@@ -256,8 +315,9 @@ fn member_units() -> Vec<PathBuf> {
 }
 
 fn read_config(launch: &mut Launch) -> Result<(Config, Form), String> {
-    const ADVICE: &str =
-        "Write the member's settings as ETCD_ variables into a file, and pass that as --settings";
+    if launch.is_compose {
+        return Err(format!("a file of Docker Compose is not read. {ADVICE}"));
+    }
     if launch.is_proxy {
         return Err("it starts a proxy, not a member".to_owned());
     }
@@ -306,8 +366,14 @@ fn read_config(launch: &mut Launch) -> Result<(Config, Form), String> {
         if dir.is_relative()
             || launch.volumes.as_ref().is_some_and(|volumes| !volumes.contain(&dir))
         {
+            let unread = match launch.volumes {
+                Some(_) => {
+                    " (only bind mounts with -v and hostPath volumes are followed, and no --env-file is read)"
+                }
+                None => "",
+            };
             return Err(format!(
-                "cannot tell where this machine has the member's directory {dir:?}. {ADVICE}"
+                "cannot tell where this machine has the member's directory {dir:?}{unread}. {ADVICE}"
             ));
         }
     }

@@ -12,6 +12,8 @@
 mod installed;
 mod settings;
 mod shell;
+mod supervisor;
+mod systemctl;
 mod systemd;
 mod volumes;
 
@@ -22,9 +24,11 @@ use config::flag::Kind;
 use config_reader::yaml::{self, Node};
 use serde::Serialize;
 
-pub use installed::{Installed, NotFound};
+pub use installed::{Installed, NotFound, Runs};
 use settings::flag_name;
 pub use settings::locate_tls_files;
+use supervisor::Supervisor;
+use systemctl::Loaded;
 use volumes::Volumes;
 
 /// Marks a part of a value that is known only when the member starts, such as the output of a command. No text file has it.
@@ -85,15 +89,6 @@ pub enum Outcome {
     Failed,
 }
 
-/// The program that starts a member.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Supervisor {
-    Systemd,
-    Kubelet,
-    #[default]
-    Unknown,
-}
-
 /// How a member or a client is started.
 #[derive(Debug, Default)]
 pub struct Launch {
@@ -112,8 +107,18 @@ pub struct Launch {
     supervisor: Supervisor,
     /// The last environment file of a unit, which overrides the others.
     environment_file: Option<PathBuf>,
-    /// Whether a unit runs the member's binary without a wrapper.
+    /// Whether a unit or a pod runs the member's binary without a wrapper.
     is_direct: bool,
+    /// The member's binary, if the file names one on the host.
+    program: Option<String>,
+    /// The image, if it runs in a container.
+    image: Option<String>,
+    /// Whether another command runs before it, which may write its settings.
+    has_preparation: bool,
+    /// Whether it has its own `/tmp` and `/var/tmp`.
+    has_private_tmp: bool,
+    /// Whether the file is one of Docker Compose, which is read like a script.
+    is_compose: bool,
     /// The volumes, if it runs in a container.
     volumes: Option<Volumes>,
     /// The flags of access control that its files name outside of comments, as flags or as variables.
@@ -136,11 +141,16 @@ pub enum Words {
 impl Launch {
     /// Reads the content of a file, and the files that it refers to.
     pub fn of_file(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
+        Self::read(path, bytes, None)
+    }
+
+    /// If the file is a unit, what systemd has `loaded` takes the place of its directives.
+    fn read(path: &Path, bytes: &[u8], loaded: Option<&Loaded>) -> Result<Self, Error> {
         let (mut launch, text) = (Self::default(), decode(path, bytes)?);
         let root = yaml::parse(&text).ok().map(|(root, _)| root);
         let key = |name| root.as_ref().and_then(|root| field(root, name));
         if text.lines().any(|line| line.trim() == "[Service]") {
-            systemd::read_unit(&mut launch, path, bytes)?;
+            systemd::read_unit(&mut launch, path, bytes, loaded)?;
         } else if let Some(spec) = key("spec")
             && field(spec, "containers").is_some()
         {
@@ -148,6 +158,7 @@ impl Launch {
         } else if CONFIG_FILE_KEYS.into_iter().any(|name| key(name).is_some()) {
             launch.arguments.push(format!("--config-file={}", path.display()));
         } else {
+            launch.is_compose = key("services").is_some();
             launch.check_encoding(path, bytes);
             if text.starts_with("#!") && bytes.contains(&b'\r') {
                 launch.notes.push((
@@ -299,14 +310,10 @@ impl Launch {
         // A script is not searched for further shells, so this ends.
         let shell = shell.filter(|_| kind == Words::Arguments && program != Some(0));
         // A container's image may run the member itself.
-        let image = || {
-            words.iter().rposition(|word| {
-                word.contains("etcd:")
-                    && !word.contains(":/")
-                    && !word.contains('=')
-                    && word.contains('/')
-            })
-        };
+        let image = || words.iter().rposition(|word| is_image(word));
+        if let Some(at) = program.filter(|_| shell.is_none()) {
+            self.program = Some(words[at].clone());
+        }
         let (program, kind) =
             if program.is_some() { (program, kind) } else { (image(), Words::Mixed) };
         let Some(at) = shell.or(program) else {
@@ -413,6 +420,10 @@ impl Launch {
         };
         command(container).for_each(|word| self.note_mentions(word));
         self.add_container(container);
+        let first = items(field(container, "command")).first().and_then(scalar);
+        self.is_direct = first.is_none_or(is_member);
+        self.program = None;
+        self.image = field(container, "image").and_then(scalar).map(str::to_owned);
         self.volumes = Some(Volumes::of_pod(spec, container));
         let user = |node| scalar(field(field(node, "securityContext")?, "runAsUser")?);
         self.user = user(container).or(user(spec)).map(str::to_owned);
@@ -515,6 +526,10 @@ fn join_proxy_values(words: &[String]) -> Vec<String> {
 fn is_member(program: &str) -> bool {
     !program.contains(['=', ':', ' '])
         && Path::new(program).file_name().is_some_and(|name| name == "etcd")
+}
+
+fn is_image(word: &str) -> bool {
+    word.contains("etcd:") && !word.contains(":/") && !word.contains('=') && word.contains('/')
 }
 
 fn command(container: &Node) -> impl Iterator<Item = &str> {

@@ -1,10 +1,13 @@
-//! Reads a service unit by the rules of `systemd.exec(5)` and `systemd.service(5)`.
+//! Reads a service unit by the rules of `systemd.exec(5)` and `systemd.service(5)`, from its files or as systemd has [loaded](Loaded) it.
 
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 
 use super::{Launch, UNKNOWN, Variables, Words, decode, is_member, is_variable_name};
+use crate::shell::Script;
+use crate::systemctl::{self, Loaded};
 use crate::{Error, Outcome, Supervisor, Volumes, io_error};
 
 /// The directories of system units. A drop-in in a later one hides those of the same name.
@@ -17,13 +20,30 @@ pub(super) const UNIT_DIRS: [&str; 5] = [
 ];
 
 /// Directives that change which files or variables the member sees.
-const NOT_FOLLOWED: [&str; 5] =
-    ["RootDirectory", "RootImage", "BindPaths", "BindReadOnlyPaths", "PassEnvironment"];
+const NOT_FOLLOWED: [&str; 6] = [
+    "RootDirectory",
+    "RootImage",
+    "BindPaths",
+    "BindReadOnlyPaths",
+    "PassEnvironment",
+    "TemporaryFileSystem",
+];
+
+/// The variables that systemd sets for a service, besides those for the directories that it creates.
+const SET_BY_SYSTEMD: [&str; 5] = ["HOME", "USER", "LOGNAME", "SHELL", "INVOCATION_ID"];
+
+/// These run the program that they are given on the host.
+const WRAPPERS: [&str; 8] = ["bash", "sh", "env", "nice", "ionice", "chrt", "taskset", "numactl"];
 
 /// Begins the note on the service's user, which does not concern the settings themselves.
 pub(super) const USER_NOTE: &str = "whether the user";
 
-pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Result<(), Error> {
+pub(super) fn read_unit(
+    launch: &mut Launch,
+    path: &Path,
+    bytes: &[u8],
+    loaded: Option<&Loaded>,
+) -> Result<(), Error> {
     launch.supervisor = Supervisor::Systemd;
     let mut service = Service::default();
     launch.check_encoding(path, bytes);
@@ -32,6 +52,10 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
         service.add(&read(launch, &drop_in)?, launch);
     }
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
+    launch.has_preparation = service.0.contains_key("ExecStartPre");
+    if let Some(loaded) = loaded {
+        service = service.as_loaded(loaded, &name);
+    }
     let values =
         |key| service.0.get(key).into_iter().flatten().map(|value| with_specifiers(value, &name));
     for word in values("Environment").flat_map(|line| split(&line)) {
@@ -55,7 +79,13 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
         }
         match read(launch, file.trim_start_matches('-').as_ref()) {
             Err(Error { source, .. })
-                if file.starts_with('-') && source.kind() == ErrorKind::NotFound => {}
+                if file.starts_with('-') && source.kind() == ErrorKind::NotFound =>
+            {
+                if file.starts_with("-/run/") {
+                    let reason = format!("EnvironmentFile={file}, which a start may create");
+                    launch.notes.push((Outcome::Unchecked, reason));
+                }
+            }
             text => {
                 let text = text?;
                 launch.note_mentions(&text);
@@ -87,6 +117,10 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
     for key in NOT_FOLLOWED.into_iter().filter(|key| service.0.contains_key(*key)) {
         launch.notes.push((Outcome::Unchecked, format!("the effect of {key}=")));
     }
+    let is_on = |key| {
+        values(key).next_back().is_some_and(|value| !["no", "false", "off", "0"].contains(&&*value))
+    };
+    launch.has_private_tmp = is_on("PrivateTmp") || is_on("DynamicUser");
     if let Some(user) = values("User").next_back() {
         launch.notes.push((
             Outcome::Unchecked,
@@ -95,9 +129,7 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
             ),
         ));
         // A dynamic user exists only while the service runs, and systemd gives it the files.
-        let is_dynamic =
-            values("DynamicUser").any(|value| ["yes", "true", "on", "1"].contains(&&*value));
-        if !is_dynamic {
+        if !is_on("DynamicUser") {
             launch.user = Some(user);
         }
     }
@@ -113,6 +145,9 @@ pub(super) fn read_unit(launch: &mut Launch, path: &Path, bytes: &[u8]) -> Resul
     if let Some(line) = values("ExecStart").next_back() {
         read_exec_start(launch, &line);
     }
+    if values("RootDirectory").chain(values("RootImage")).next().is_some() {
+        launch.program = None;
+    }
     Ok(())
 }
 
@@ -125,16 +160,53 @@ fn read_exec_start(launch: &mut Launch, line: &str) {
     launch.notes.extend(unused.map(|(name, _)| {
         (Outcome::Warning, format!("ExecStart= does not use the flags in {name}"))
     }));
-    let words = command(line, &launch.variables);
-    if let Some(program) = words.first().filter(|program| !is_member(program)) {
+    let mut words = command(line, &launch.variables);
+    let mut kind = Words::Arguments;
+    if let Some(inner) = plain_shell_command(&words, &launch.variables) {
+        (words, kind) = (inner, Words::Mixed);
+    }
+    let program = words.iter().find(|word| kind == Words::Arguments || !word.contains('='));
+    launch.is_direct = program.is_some_and(|program| is_member(program));
+    if let Some(program) = program.filter(|program| !launch.is_direct || is_script(program)) {
         launch.notes.push((
             Outcome::Unchecked,
             format!("which settings {program:?} passes to the member; see `etcdctl config show`"),
         ));
     }
-    launch.is_direct = words.first().is_some_and(|program| is_member(program));
     launch.volumes = Volumes::of_command(&words);
-    launch.add_command(&words, Words::Arguments);
+    launch.add_command(&words, kind);
+    let is_wrapper =
+        |program: &String| WRAPPERS.iter().any(|name| Path::new(program).ends_with(name));
+    if launch.volumes.is_some() {
+        launch.image = words.iter().rfind(|word| super::is_image(word)).cloned();
+    }
+    if !launch.is_direct && !words.first().is_some_and(is_wrapper) {
+        launch.program = None;
+    }
+}
+
+/// Returns the words of `sh -c SCRIPT` if the script only sets variables and runs the member's binary, as in Fedora's unit.
+fn plain_shell_command(words: &[String], variables: &Variables) -> Option<Vec<String>> {
+    let [shell, flag, text] = words else { return None };
+    if !["sh", "bash"].iter().any(|name| Path::new(shell).ends_with(name)) || flag != "-c" {
+        return None;
+    }
+    let mut script = Script::new(text.trim());
+    let mut inner = script.next_command(variables)?.ok()?;
+    inner.retain(|word| word != "exec");
+    let at = inner.iter().position(|word| !word.contains('='))?;
+    // A shell also replaces `~` and wildcards.
+    let is_literal = |word: &String| !word.contains([UNKNOWN, '~', '*']);
+    let is_plain =
+        inner[at].starts_with('/') && is_member(&inner[at]) && inner[at..].iter().all(is_literal);
+    (is_plain && script.next_command(variables).is_none()).then_some(inner)
+}
+
+/// A script may have the name `etcd` too.
+fn is_script(program: &str) -> bool {
+    let mut start = [0; 2];
+    let read = File::open(program).and_then(|mut file| file.read_exact(&mut start));
+    read.is_ok() && start == *b"#!"
 }
 
 /// Names only the line's first word, because its value may be a secret.
@@ -186,6 +258,35 @@ fn drop_ins(unit: &Path) -> Result<Vec<PathBuf>, Error> {
 struct Service(BTreeMap<String, Vec<String>>);
 
 impl Service {
+    /// Returns the directives that systemd has loaded. `self` is from the files of the unit `name`.
+    fn as_loaded(&self, loaded: &Loaded, name: &str) -> Self {
+        let mut service = Self::default();
+        let mut add = |key: &str, value: &str| {
+            service.0.entry(key.to_owned()).or_default().push(value.replace('%', "%%"));
+        };
+        for key in systemctl::PLAIN.into_iter().chain(["Environment"]) {
+            loaded.values(key).for_each(|value| add(key, value));
+        }
+        loaded.environment_files().for_each(|file| add("EnvironmentFile", &file));
+        loaded.working_directory().inspect(|dir| add("WorkingDirectory", dir));
+        if let Some((program, arguments)) = loaded.command() {
+            // Only the file shows which spaces are inside a word.
+            let own = self.0.get("ExecStart").and_then(|lines| lines.last());
+            let own = own.map(|line| with_specifiers(line, name)).unwrap_or_default();
+            let (prefixes, words) = split_command(&own);
+            let is_same = words.split_first().is_some_and(|(first, rest)| {
+                Path::new(program).ends_with(first) && rest.join(" ") == arguments
+            });
+            let escaped = arguments.replace('\\', "\\\\").replace('"', "\\\"").replace('\'', "\\'");
+            let no_variables = if prefixes.contains(':') { ":" } else { "" };
+            add(
+                "ExecStart",
+                &if is_same { own } else { format!("{no_variables}{program} {escaped}") },
+            );
+        }
+        service
+    }
+
     fn add(&mut self, text: &str, launch: &mut Launch) {
         launch.note_mentions(text);
         // A comment does not end a continued line.
@@ -246,21 +347,24 @@ fn with_specifiers(text: &str, unit: &str) -> String {
     result
 }
 
-/// Returns the words of an `ExecStart=`. `$NAME` is split into words, and counts only as a whole word. `${NAME}` is never split.
-fn command(line: &str, variables: &Variables) -> Vec<String> {
+/// Returns the prefixes of an `ExecStart=`, and its words before their variables are replaced.
+fn split_command(line: &str) -> (&str, Vec<String>) {
     let rest = line.trim_start_matches(['@', '-', ':', '+', '!']);
     let (prefixes, mut words) = (&line[..line.len() - rest.len()], split(rest));
     // The second word is then the name of the process.
     if prefixes.contains('@') && words.len() > 1 {
         words.remove(1);
     }
-    // systemd sets variables of its own for the directories that it creates.
-    let value = |name: &str| {
-        variables.get(name).cloned().unwrap_or(if name.ends_with("_DIRECTORY") {
-            UNKNOWN.into()
-        } else {
-            String::new()
-        })
+    (prefixes, words)
+}
+
+/// Returns the words of an `ExecStart=`. `$NAME` is split into words, and counts only as a whole word. `${NAME}` is never split.
+fn command(line: &str, variables: &Variables) -> Vec<String> {
+    let (prefixes, words) = split_command(line);
+    let value = |name: &str| match variables.get(name) {
+        Some(value) => value.clone(),
+        None if name.ends_with("_DIRECTORY") || SET_BY_SYSTEMD.contains(&name) => UNKNOWN.into(),
+        None => String::new(),
     };
     let substitute = |text: &str| {
         let mut parts = text.split("${");

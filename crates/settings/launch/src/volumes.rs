@@ -26,6 +26,9 @@ impl Volumes {
             let mut volumes = items(field(spec, "volumes")).iter();
             let volume = volumes.find(|volume| text(volume, "name") == text(mount, "name"))?;
             let mut host = PathBuf::from(text(field(volume, "hostPath")?, "path")?);
+            if field(mount, "subPathExpr").is_some() {
+                return None;
+            }
             host.extend(text(mount, "subPath"));
             Some(Mount { host, container: text(mount, "mountPath")?.into() })
         };

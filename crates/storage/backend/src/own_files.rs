@@ -35,8 +35,14 @@ pub enum OwnFile {
     OldSuspect,
     /// The marker of a member that is out of service. See [`crate::Damage::store`].
     Quarantined,
+    /// The cluster that a recovery or a restore in place has replaced.
+    Recovered,
+    /// Like [`Self::Join`], for a member that the operator adds.
+    Reset,
     /// The NOSPACE alarms that were raised for disk space.
     SpaceAlarms,
+    /// The separate cluster to which this member has given way.
+    Superseded,
 }
 
 impl OwnFile {
@@ -55,7 +61,10 @@ impl OwnFile {
             Self::OldDigest => "digest",
             Self::OldSuspect => "SUSPECT",
             Self::Quarantined => "QUARANTINED",
+            Self::Recovered => "RECOVERED",
+            Self::Reset => "RESET",
             Self::SpaceAlarms => "SPACE_ALARMS",
+            Self::Superseded => "SUPERSEDED",
         }
     }
 

@@ -81,11 +81,10 @@ impl Round {
     }
 
     /// Looks for an old cluster beside a new one, in these responses and the `further` ones.
-    fn old_and_new(&self, further: &Self) -> Option<Diagnosis> {
+    fn old_and_new(&self, further: &Self, listed: &[(String, String)]) -> Option<Diagnosis> {
         let all = self.responses().chain(further.responses());
-        diagnosis::diagnose_old_and_new(&Vec::from_iter(
-            all.map(|(endpoint, found)| (endpoint, &found.facts)),
-        ))
+        let all = Vec::from_iter(all.map(|(endpoint, found)| (endpoint, &found.facts)));
+        diagnosis::diagnose_old_and_new(&all, listed)
     }
 
     fn responses(&self) -> impl Iterator<Item = (&String, &Examined)> {
@@ -148,7 +147,7 @@ async fn ask_peers(
     access: &mut Access,
     first: &mut Round,
 ) -> LocalMember {
-    let Installation { mut member, peer_tls, peer_urls } = installation;
+    let Installation { mut member, peer_tls, peer_urls, .. } = installation;
     access.peer_tls = Some(peer_tls);
     access.peer_urls.clone_from(&peer_urls);
     first.0.extend(Round::ask(access, peer_urls, "").await.0);
@@ -161,13 +160,13 @@ async fn ask_peers(
 }
 
 /// Until all have joined, a recovered cluster is smaller than its members' settings say. Asks the missing ones, which may have come back
-/// with their old data.
-async fn ask_former_peers(access: &Access, first: &Round) -> Round {
+/// with their old data, or may have been restored too. Also returns the entries of `--initial-cluster`.
+async fn ask_former_peers(access: &Access, first: &Round) -> (Round, Vec<(String, String)>) {
     // Only root can read the settings, and the other checks do not need them.
     if access.globals.has_default_endpoint
         && access.peer_tls.is_none()
         && let Some(facts) = newest(first)
-        && let Ok(Some(Installation { peer_tls, mut peer_urls, .. })) = local::find()
+        && let Ok(Some(Installation { peer_tls, mut peer_urls, listed, .. })) = local::find()
         && (1..peer_urls.len()).contains(&facts.members.len())
     {
         peer_urls.retain(|url| !facts.members.iter().any(|member| member.peer_urls.contains(url)));
@@ -176,9 +175,9 @@ async fn ask_former_peers(access: &Access, first: &Round) -> Round {
             peer_tls: Some(peer_tls),
             peer_urls: peer_urls.clone(),
         };
-        return Round::ask(&access, peer_urls, "").await;
+        return (Round::ask(&access, peer_urls, "").await, listed);
     }
-    Round(Vec::new())
+    Default::default()
 }
 
 /// Finds the members from the first responses, and runs the remaining rounds and the checks.
@@ -187,7 +186,8 @@ async fn diagnose_from(
     mut access: Access,
     mut first: Round,
 ) -> (Cluster, Diagnosis) {
-    if let Some(diagnosis) = first.old_and_new(&ask_former_peers(&access, &first).await) {
+    let (former, listed) = ask_former_peers(&access, &first).await;
+    if let Some(diagnosis) = first.old_and_new(&former, &listed) {
         return (cluster, diagnosis);
     }
     let clusters: BTreeSet<&str> = first
@@ -220,7 +220,7 @@ async fn diagnose_from(
         let urls: BTreeSet<_> =
             urls.chain(&access.peer_urls).filter(|url| !first.has_asked(url)).cloned().collect();
         let others = Round::ask(&access, urls, "").await;
-        if let Some(diagnosis) = first.old_and_new(&others) {
+        if let Some(diagnosis) = first.old_and_new(&others, &listed) {
             return (cluster, diagnosis);
         }
         first.0.extend(others.only_of(&newest.cluster_id).0);

@@ -12,13 +12,15 @@ pub(super) struct Installation {
     pub(super) peer_tls: tls::Settings,
     /// Its own peer URLs, and those of its `--initial-cluster`.
     pub(super) peer_urls: BTreeSet<String>,
+    /// The names and peer URLs in its `--initial-cluster`.
+    pub(super) listed: Vec<(String, String)>,
 }
 
 /// Returns `None` if this machine has no member. The package may be installed only for its tools.
 pub(super) fn find() -> Result<Option<Installation>, String> {
     let installed = match Installed::find() {
         Ok(installed) if installed.is_in_use() => installed,
-        Ok(_) | Err(NotFound::Nowhere) => return Ok(None),
+        Ok(_) | Err(NotFound::Nowhere | NotFound::InPod | NotFound::Unused(_)) => return Ok(None),
         Err(NotFound::Several(_)) => {
             return Err(
                 "it has several members, so give doctor the endpoints of a cluster".to_owned()
@@ -34,8 +36,15 @@ pub(super) fn find() -> Result<Option<Installation>, String> {
         down_evidence: None,
     };
     let mut peer_urls = BTreeSet::from_iter(member.peer_urls.clone());
-    for (_, urls) in &config.initial_cluster {
-        peer_urls.extend(urls.iter().map(Url::without_password));
+    let mut listed = Vec::new();
+    for (name, urls) in &config.initial_cluster {
+        listed.extend(urls.iter().map(|url| (name.clone(), url.without_password())));
     }
-    Ok(Some(Installation { member, peer_tls: join_client::tool_peer_tls(config), peer_urls }))
+    peer_urls.extend(listed.iter().map(|(_, url)| url.clone()));
+    Ok(Some(Installation {
+        member,
+        peer_tls: join_client::tool_peer_tls(config),
+        peer_urls,
+        listed,
+    }))
 }

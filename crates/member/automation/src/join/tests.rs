@@ -354,3 +354,23 @@ fn auto_join_ends_with_one_cluster_of_voters_after_kills_and_lost_disks() {
         assert_eq!(members, voters.collect::<Vec<_>>(), "seed {seed}: {:?}", world.steps);
     }
 }
+
+#[test]
+fn refused_joiner_names_the_member_that_is_down() {
+    let members = [0, 1, 2].map(|member| new_member(member, member as u64 + 1, false));
+    let explain = |connected_members| {
+        let cluster = Cluster {
+            id: 1,
+            running: vec!["m0".to_owned()],
+            endpoints: Vec::new(),
+            has_lost_quorum: false,
+            statuses: vec![MemberStatus { connected_members, ..MemberStatus::default() }],
+        };
+        explain_refusal(Wait::Unhealthy(String::new()), &joiner(3, 1), &cluster, &members)
+    };
+    assert_eq!(
+        explain(vec![1, 2]),
+        Wait::MemberDown { id: MemberId(3), name: "m2".into(), urls: url(2) }
+    );
+    assert_eq!(explain(vec![1, 2, 3]), Wait::Unhealthy(String::new()));
+}

@@ -105,6 +105,11 @@ pub enum Wait {
         "the cluster accepts a change only when its members have been connected for 5 seconds ({0})"
     )]
     Unhealthy(String),
+    #[error(
+        "the cluster accepts no new member while {name} at {urls} is down. Start that member or, if it is gone for good, run `etcdctl \
+         member remove {id}`"
+    )]
+    MemberDown { id: MemberId, name: String, urls: String },
     #[error("this learner is catching up with the leader")]
     CatchingUp,
     #[error("{0}")]

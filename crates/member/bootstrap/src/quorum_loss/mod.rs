@@ -265,6 +265,22 @@ impl Survey {
         self.sources.iter().find_map(|one| Some(one.wal.metadata.as_ref()?.cluster_id))
     }
 
+    /// Returns the term of a recovered entry, unless it precedes the database's last.
+    #[must_use]
+    pub fn term(&self, index: u64) -> Option<u64> {
+        let Some(step) = self.plan.steps.iter().find(|step| step.entries.contains(&index)) else {
+            let applied = self.base()?.applied;
+            return (applied.index == index && applied.term != 0).then_some(applied.term);
+        };
+        Some(self.sources[step.source].wal.runs[step.run].mark(index)?.term)
+    }
+
+    /// Returns the term of a recovered entry that is not known to be committed. A later leader may have replaced it.
+    #[must_use]
+    pub fn uncommitted_term(&self, index: u64) -> Option<u64> {
+        self.term(index).filter(|_| index > self.plan.commit)
+    }
+
     /// Returns the result that [`Survey::write`] would have. Writes nothing.
     ///
     /// # Errors

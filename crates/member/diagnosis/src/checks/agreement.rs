@@ -88,11 +88,20 @@ fn describe(values: &Values<'_>) -> String {
 /// Returns a diagnosis if two clusters with different IDs claim the same member: a recovery or a restore has made a new cluster, and
 /// members of the old one still run. Two single members do not count, because they may both have the default name and URL.
 #[must_use]
-pub fn diagnose_old_and_new(responses: &[(&String, &Facts)]) -> Option<Diagnosis> {
+pub fn diagnose_old_and_new(
+    responses: &[(&String, &Facts)],
+    listed: &[(String, String)],
+) -> Option<Diagnosis> {
     let known = Vec::from_iter(responses.iter().filter(|(_, facts)| !facts.cluster_id.is_empty()));
     let mut evidence = BTreeSet::new();
     for (endpoint, facts) in &known {
-        if known.iter().any(|(_, other)| claim_same_member(facts, other)) {
+        let are_both_listed = |other: &Facts| {
+            other.cluster_id != facts.cluster_id
+                && is_listed(facts, listed)
+                && is_listed(other, listed)
+        };
+        if known.iter().any(|(_, other)| claim_same_member(facts, other) || are_both_listed(other))
+        {
             let revision = facts
                 .revision
                 .map(|revision| format!(", at revision {revision}"))
@@ -124,6 +133,15 @@ pub fn diagnose_old_and_new(responses: &[(&String, &Facts)]) -> Option<Diagnosis
     diagnosis.refer_to("tasks/lost-quorum.md");
     diagnosis.skipped(None, "everything else, until there is only one cluster");
     Some(diagnosis)
+}
+
+/// Returns whether the member has one of these names and peer URLs, which are from an `--initial-cluster`. Members that were each restored
+/// in place have nothing else in common.
+fn is_listed(facts: &Facts, listed: &[(String, String)]) -> bool {
+    let own = facts.members.iter().find(|member| member.id == facts.id);
+    own.is_some_and(|own| {
+        listed.iter().any(|(name, url)| own.name == *name && own.peer_urls.contains(url))
+    })
 }
 
 fn claim_same_member(a: &Facts, b: &Facts) -> bool {

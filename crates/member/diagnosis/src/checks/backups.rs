@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Severity::Warning;
 use super::{Check, Cluster, Diagnosis, Fix, Member, Problem, labels, span};
 use crate::command::command;
+use crate::facts::Backups;
 
 /// Added to two intervals for the age of a backup.
 const BACKUP_MARGIN_SECONDS: f64 = 600.0;
@@ -14,6 +15,7 @@ const LOG_MARGIN_SECONDS: f64 = 60.0;
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     problems(cluster, out);
+    unshared_store(cluster, out);
     age(cluster, out);
 }
 
@@ -42,6 +44,36 @@ fn problems(cluster: &Cluster, out: &mut Diagnosis) {
             evidence: format!("{}: {}", labels(report.members), report.evidence),
             advice: &advice,
             command,
+        });
+    }
+}
+
+/// Reports a member that is alone with its store, although others have the same URL.
+fn unshared_store(cluster: &Cluster, out: &mut Diagnosis) {
+    let with_store =
+        cluster.known().filter_map(|(member, facts)| Some((member, facts.backups.as_ref()?)));
+    let all = Vec::from_iter(with_store.filter(|(_, backups)| !backups.store_markers.is_empty()));
+    let sharing_with = |own: &Backups| {
+        let sharing =
+            all.iter().filter(|(_, other)| !other.store_markers.is_disjoint(&own.store_markers));
+        sharing.count()
+    };
+    for &(member, own) in all.iter().filter(|(_, own)| sharing_with(own) == 1) {
+        let others = all.iter().filter(|(other, backups)| {
+            other.info.id != member.info.id && backups.store_arguments == own.store_arguments
+        });
+        let others = labels(others.map(|(other, _)| *other));
+        let Some(url) = own.store_arguments.first().filter(|_| !others.is_empty()) else {
+            continue;
+        };
+        out.found(Problem {
+            check: Check::BackupProblem,
+            severity: Warning,
+            member: Some(member),
+            summary: format!("the backup store of {} is not shared with the others", member.label()),
+            evidence: format!("{url} has another marker file there than on {others}"),
+            advice: "Check that the shared store is mounted on its machine: backups on its own disk are lost with it. Then take a backup there",
+            command: cluster.etcdctl_at(member, &["snapshot", "create", "--new-store"]),
         });
     }
 }

@@ -469,6 +469,7 @@ impl Diagnosis {
 pub fn diagnose_silence(cluster: &Cluster, silent: &[String], errors: &[String]) -> Diagnosis {
     let mut diagnosis = Diagnosis::default();
     consensus::silence(cluster, silent, &mut diagnosis);
+    setup::expired_certificates(cluster, errors, &mut diagnosis);
     consensus::local_without_peers(cluster, &mut diagnosis);
     errors.iter().for_each(|error| diagnosis.skipped(None, error));
     diagnosis

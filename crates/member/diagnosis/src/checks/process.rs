@@ -54,7 +54,7 @@ fn disk_space(
     is_short: bool,
     out: &mut Diagnosis,
 ) {
-    let Volume { path, free_bytes, needed_bytes, damaged_file_bytes } = volume;
+    let Volume { path, free_bytes, needed_bytes, damaged_file_bytes, kept_bytes } = volume;
     if !is_short && *free_bytes >= needed_bytes.saturating_add(DISK_MARGIN_BYTES) {
         return;
     }
@@ -74,6 +74,13 @@ fn disk_space(
             "Move or delete {path}/member/db.damaged, which is left from a repair and takes {}. Never delete another file of the member",
             format_bytes(*bytes)
         ),
+        None if !kept_bytes.is_empty() => {
+            let describe = |(path, bytes): (&String, &u64)| format!("{path} ({})", format_bytes(*bytes));
+            format!(
+                "The member's earlier data is in {}. Move that to another volume, or delete it if the cluster has all your data. Never delete another file of the member",
+                Vec::from_iter(kept_bytes.iter().map(describe)).join(" and ")
+            )
+        }
         None => "Delete other files there, or enlarge the volume or its quota. If the database takes the space, delete keys, compact and defragment. Never delete a file of the member".to_owned(),
     };
     out.found(Problem {

@@ -113,6 +113,28 @@ fn certificate(cluster: &Cluster, member: &Member, certificate: &Certificate, ou
     });
 }
 
+/// Reports the errors of TLS handshakes in which either side has found a certificate expired. No facts can be read then.
+pub(super) fn expired_certificates(cluster: &Cluster, errors: &[String], out: &mut Diagnosis) {
+    for (text, whose) in [
+        (
+            "x509: certificate has expired",
+            "a member's certificate has expired, or this machine's clock is wrong",
+        ),
+        ("tls: expired certificate", "a member refuses the certificate of this command as expired"),
+    ] {
+        let Some(error) = errors.iter().find(|error| error.contains(text)) else { continue };
+        out.found(Problem {
+            check: Check::Certificate,
+            severity: Critical,
+            member: None,
+            summary: whose.to_owned(),
+            evidence: error.clone(),
+            advice: "Renew the certificates in place, for example with etcdutl pki renew; new connections use them at once. Then check again",
+            command: cluster.recheck(),
+        });
+    }
+}
+
 fn versions(cluster: &Cluster, out: &mut Diagnosis) {
     let all: Vec<(&Member, Version)> = cluster
         .known()

@@ -464,3 +464,51 @@ fn unknown_caller_is_a_split_unless_it_may_be_a_new_member() {
     assert_eq!([with("other", "b", false), with("own", "x", true)], [["split-cluster -"]; 2]);
     assert_eq!([with("own", "x", false), with("own", "b", true)], [NONE; 2]);
 }
+
+#[test]
+fn member_with_its_own_store_is_reported() {
+    let with = |markers: [&str; 3]| {
+        let mut cluster = healthy();
+        for (member, markers) in cluster.members.iter_mut().zip(markers) {
+            member.facts.as_mut().unwrap().backups = Some(Backups {
+                store_arguments: vec!["/mnt/backups".to_owned()],
+                store_markers: markers.chars().map(String::from).collect(),
+                ..Backups::default()
+            });
+        }
+        Vec::from_iter(diagnose(&cluster).findings.into_iter().map(|found| found.summary))
+    };
+    assert_eq!(with(["1", "1", "2"]), ["the backup store of c is not shared with the others"]);
+    assert_eq!([with(["1", "1", "12"]), with(["1", "1", ""])], [NONE; 2]);
+    assert_eq!(with(["1", "2", "3"]).len(), 3);
+}
+
+#[test]
+fn expired_certificate_is_named_without_any_facts() {
+    let error = "a:2379: tls: failed to verify certificate: x509: certificate has expired or is not yet valid";
+    let diagnosis = diagnose_silence(&Cluster::default(), &[], &[error.to_owned()]);
+    assert_eq!(diagnosis.findings[0].page, "tasks/renew-certificates.md");
+}
+
+#[test]
+fn full_disk_names_the_kept_data() {
+    let mut cluster = healthy();
+    let kept_bytes = [("/d/old-1".to_owned(), 5_000_000)].into();
+    let volume = crate::Volume { needed_bytes: 9, kept_bytes, ..Default::default() };
+    cluster.members[0].facts.as_mut().unwrap().volumes = vec![volume];
+    assert!(diagnose(&cluster).findings[0].advice.contains("/d/old-1 (5.0 MB)"));
+}
+
+#[test]
+fn members_that_were_each_restored_are_a_split_if_the_settings_list_them() {
+    let alone = |name: &str| {
+        let (id, peer_urls) = (name.to_owned(), vec![format!("http://{name}")]);
+        let info = MemberInfo { id: id.clone(), name: id.clone(), peer_urls, ..Default::default() };
+        (id.clone(), Facts { cluster_id: id.clone(), id, members: vec![info], ..Facts::default() })
+    };
+    let all = NAMES.map(alone);
+    let responses = Vec::from_iter(all.iter().map(|(endpoint, facts)| (endpoint, facts)));
+    let listed = NAMES.map(|name| (name.to_owned(), format!("http://{name}")));
+    assert!(diagnose_old_and_new(&responses, &listed).is_some());
+    assert!(diagnose_old_and_new(&responses, &listed[..1]).is_none());
+}

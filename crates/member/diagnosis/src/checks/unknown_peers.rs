@@ -7,16 +7,13 @@ use super::Severity::Critical;
 use super::{Check, Cluster, Diagnosis, Problem, labels};
 use crate::facts::{Facts, UnknownPeer};
 
-const ADVICE: &str = "Clients can get different data from the two sides, so first check which has your keys. If the dialled side has lost its \
-    data and started anew, stop its members, and run etcdutl reset --peer URL on each, with a caller's URL. If the dialled side is right, as after a \
-    recovery or a restore, stop the callers, and run etcdutl reset there. If they are an unrelated cluster, remove the address from their \
-    member list. Then check again";
-
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     let mut dialled = Vec::new();
     let mut evidence = Vec::new();
+    let mut caller_urls = Vec::new();
     for (member, facts) in cluster.known() {
         let outsiders = facts.unknown_peers.iter().filter(|peer| is_outsider(facts, peer));
+        caller_urls.extend(outsiders.clone().filter_map(|peer| peer.peer_url.as_deref()));
         let callers: Vec<String> = outsiders.map(describe).collect();
         if callers.is_empty() {
             continue;
@@ -34,13 +31,20 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     if dialled.is_empty() {
         return;
     }
+    let names = labels(dialled);
+    let caller = caller_urls.first().unwrap_or(&"PEER_URL_OF_A_CALLER");
+    let advice = format!(
+        "Clients can get different data from the two clusters, so first check which has your keys. If {names} restarted empty, stop it, and \
+         run `etcdutl reset --peer {caller}` there. If {names} was recovered or restored, stop the callers, and run `etcdutl reset` on their \
+         machines. If they are an unrelated cluster, remove {names} from its member list. Then check again"
+    );
     out.found(Problem {
         check: Check::SplitCluster,
         severity: Critical,
         member: None,
-        summary: format!("members of a separate cluster dial {} as their peer", labels(dialled)),
+        summary: format!("members of a separate cluster dial {names} as their peer"),
         evidence: evidence.join("; "),
-        advice: ADVICE,
+        advice: &advice,
         command: cluster.recheck(),
     });
     out.refer_to("reference/doctor.md");

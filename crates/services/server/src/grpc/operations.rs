@@ -62,7 +62,8 @@ pub(super) async fn reload(call: &Call, _: ReloadRequest) -> Result<Document, St
 }
 
 pub(super) async fn backup(call: &Call, request: BackupRequest) -> Result<Document, Status> {
-    let saved = call.server().backup_requests.back_up(request.new_store).await;
+    let server = call.server();
+    let saved = server.backup_requests.back_up(&server.runtime, request.new_store).await;
     let manifest = saved.map_err(Status::failed_precondition)?;
     document(&diagnosis::SavedBackup {
         chain: manifest.chain.to_string(),

@@ -205,7 +205,10 @@ pub(super) async fn finish(
             with_files(config, after_reset::clear).await?;
             return with_files(config, record::clear).await;
         }
-        let Some(settings) = &config.auto_join else { return Ok(()) };
+        let Some(settings) = &config.auto_join else {
+            wait_until_published(&server).await;
+            return with_files(config, after_reset::clear).await;
+        };
         match with_files(config, record::read).await? {
             None => {}
             Some(Record::Removed { is_confirmed: true }) => return Ok(()),
@@ -226,9 +229,7 @@ pub(super) async fn finish(
                 }
             }
             Some(Record::Bootstrapping { .. } | Record::Learner { .. }) => {
-                while own_row(&server).is_none_or(|row| row.name.is_empty()) {
-                    sleep(PAUSE_MIN).await;
-                }
+                wait_until_published(&server).await;
             }
         }
         with_files(config, after_reset::clear).await?;
@@ -428,6 +429,7 @@ impl<'a> Newcomer<'a> {
                 Ok(Some(joining)) => return Ok(Some(joining)),
                 Ok(None) => {}
                 Err(wait) => {
+                    let wait = join::explain_refusal(wait, &self.joiner, &cluster, &members);
                     probes.set_reason(CHECK, &wait.to_string());
                     self.rounds.pause(&wait).await;
                 }
@@ -524,6 +526,12 @@ async fn promote(server: &Server, mut requests: Requests<'_>) -> bool {
     }
     tracing::info!(local_member_id = %MemberId(id), "auto-join: this member is a voter now");
     true
+}
+
+async fn wait_until_published(server: &Server) {
+    while own_row(server).is_none_or(|row| row.name.is_empty()) {
+        sleep(PAUSE_MIN).await;
+    }
 }
 
 /// Returns this member as it has applied the membership.

@@ -20,6 +20,7 @@ pub(crate) mod joining;
 mod probes;
 mod process;
 pub(crate) mod publish;
+mod rivals;
 mod serve;
 mod stages;
 mod start;

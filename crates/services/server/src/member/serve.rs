@@ -79,12 +79,13 @@ impl Member {
     /// Publishes the member's name and URLs to its cluster, and then starts to serve clients. Without a quorum, this waits for ever.
     /// A quarantined member serves its probes at once, and publishes after its repair.
     ///
-    /// Returns false if the member fails or is removed first. [`Member::stopped`] then returns at once.
+    /// Returns false if the member fails, is removed first, or finds a separate cluster after a recovery. [`Member::stopped`] then returns at once.
     pub async fn ready(&mut self) -> bool {
         let server = Arc::clone(&self.server);
         let mut published = pin!(async {
             publish::publish(&server).await;
             cluster_version::settled(&server).await;
+            super::rivals::check(&server).await
         });
         let mut refusing = server.health.refuses_clients.changes();
         loop {
@@ -100,7 +101,11 @@ impl Member {
                     self.failure = stopped.err();
                     return false;
                 }
-                () = &mut published => break,
+                checked = &mut published => {
+                    let Err(rival) = checked else { break };
+                    self.failure = Some(crate::driver::Failure { stage: "start", cause: rival.into() });
+                    return false;
+                }
                 () = server.health.quarantined.wait_for(true) => {
                     self.tasks.spawn(publish::after_quarantine(Arc::clone(&server)));
                     break;
@@ -108,6 +113,7 @@ impl Member {
                 Ok(()) = refusing.changed() => {}
             }
         }
+        server.jobs.send_modify(|jobs| jobs.is_starting = false);
         if let Some(listeners) = self.client_listeners.take() {
             tracing::info!("ready to serve client requests");
             ops::maintenance::log_serving();

@@ -145,6 +145,7 @@ fn backups(server: &Server, config: &Config, unix_now: f64) -> Option<Backups> {
         failures: status.backup_failures,
         problems: problems.map(|(kind, evidence)| (kind.name().to_owned(), evidence)).collect(),
         history_ids: history_ids.into(),
+        store_markers: server.jobs.borrow().store_markers.iter().map(ToString::to_string).collect(),
         store_arguments: settings.tool_arguments(&config.backup_options),
         log_interval_seconds: settings.log_interval.map(|interval| interval.as_secs_f64()),
         log_lag_seconds: settings.log_interval.map(|_| metrics.lag().as_secs_f64()),

@@ -51,7 +51,7 @@ impl Peers {
     }
 
     /// Returns the client for requests to the peer ports of other members.
-    pub(crate) fn client(&self) -> &PeerClient {
+    pub(crate) fn client(&self) -> &Arc<PeerClient> {
         &self.client
     }
 

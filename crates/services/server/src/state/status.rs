@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use automation::recovery::Recovered;
 use automation::{MemberStatus, Provenance, pre_stop};
 use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId};
 
@@ -20,11 +21,15 @@ pub(crate) struct Jobs {
     pub(crate) is_archiving: bool,
     pub(crate) log_backup: Option<(u64, ChainId)>,
     pub(crate) store: Option<StoreId>,
+    /// All markers in that store. Only the member's facts have them.
+    pub(crate) store_markers: Vec<StoreId>,
     pub(crate) history_ids: HistoryIds,
     pub(crate) lineage: Option<Box<Lineage>>,
     pub(crate) backup_policy: Option<Policy>,
     pub(crate) is_fit_to_lead: bool,
     pub(crate) moved_leader_term: Option<u64>,
+    pub(crate) is_starting: bool,
+    pub(crate) recovered: Option<Box<Recovered>>,
 }
 
 impl Server {
@@ -72,6 +77,8 @@ impl Server {
             is_archiving: jobs.is_archiving,
             log_backup: jobs.log_backup,
             store: jobs.store,
+            is_starting: jobs.is_starting,
+            recovered: jobs.recovered,
             history_ids: jobs.history_ids,
             lineage: jobs.lineage,
             backup_policy: jobs.backup_policy,

@@ -21,7 +21,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::access::Passwords;
 use crate::config::{self, Config};
 use crate::state::Server;
-use crate::state::backup_requests::BackupRequest;
+use crate::state::backup_requests::{BackupRequest, have_same_backups};
 use actions::Actions;
 use history_file::HistoryFiles;
 
@@ -69,9 +69,10 @@ impl BackupTask {
         let mut thread = BackupThread::start(&handles, &settings);
         let task = tokio::spawn(async move {
             loop {
+                handles.server.backup_requests.set_applied(&settings);
                 let order = tokio::select! {
                     order = &mut stopped => Some(order == Ok(true)),
-                    () = handles.server.runtime.wait_for(|config| config.backup != settings.backup || config.backup_options != settings.backup_options) => None,
+                    () = handles.server.runtime.wait_for(|config| !have_same_backups(config, &settings)) => None,
                 };
                 if let Some(thread) = thread {
                     thread.stop(order.unwrap_or(true)).await;
@@ -297,8 +298,13 @@ async fn run(
 fn standing(server: &Server) -> Standing {
     let (own, known, health) = (server.local.member_id.0, server.cluster.get(), &server.health);
     let leader = server.raft.status.leader();
+    // A new cluster that may still refuse to serve must not become the store's current timeline.
+    let may_refuse = {
+        let jobs = server.jobs.borrow();
+        jobs.is_starting && jobs.recovered.is_some()
+    };
     Standing {
-        is_current: leader != raft::NodeId::NONE && health.stalled().is_none(),
+        is_current: leader != raft::NodeId::NONE && health.stalled().is_none() && !may_refuse,
         is_quarantined: health.quarantined.is_set() || known.has_alarm(own, AlarmType::Corrupt),
         is_damaged: server.storage.has_wrong_checksum(),
         has_mismatch: health.mismatch.is_set(),
@@ -311,6 +317,7 @@ fn share(handles: &Handles, status: Status, backups: &Backups) {
     handles.server.metrics.backup.set(status, backups.problems());
     handles.server.jobs.send_if_modified(|jobs| {
         (jobs.store, jobs.log_backup) = (backups.marker(), status.log_backup);
+        jobs.store_markers = backups.markers();
         let before = (jobs.is_backing_up, jobs.is_archiving);
         (jobs.is_backing_up, jobs.is_archiving) = (status.is_backing_up, status.is_archiving);
         before != (status.is_backing_up, status.is_archiving)

@@ -24,7 +24,10 @@ fn choose(texts: &[&str]) -> Result<Installed, String> {
         let text = text.replace("DIR/", &format!("{}/", dir.path().display()));
         std::fs::write(&files[number], text).unwrap();
     }
-    Installed::choose(&files).map_err(|error| error.to_string())
+    // A single file is read as if the user had named it.
+    let found =
+        if let [file] = &files[..] { Installed::read(file) } else { Installed::choose(&files) };
+    found.map_err(|error| error.to_string())
 }
 
 #[test]
@@ -55,6 +58,8 @@ fn data_directory_is_never_guessed() {
         "[Service]\nExecStart=/opt/wrapper",
         "[Service]\nExecStart=/usr/bin/etcd --data-dir ${STATE_DIRECTORY}",
         "[Service]\nExecStart=/usr/bin/docker run -v named:/d r/etcd:3 etcd --data-dir /d",
+        "[Service]\nUser=etcd\nExecStart=/usr/bin/etcd --data-dir ${HOME}/data",
+        "services:\n  etcd:\n    command: etcd --data-dir /var/lib/etcd\n",
         "ETCD_NAME=a\n",
         "",
     ] {
@@ -74,4 +79,48 @@ fn unused_unit_gives_way_to_a_pod_but_a_second_member_does_not() {
     let configured = format!("{unit} --initial-advertise-peer-urls http://127.0.0.9:2382");
     let error = choose(&[&configured, POD]).err().unwrap();
     assert_eq!(error.matches("--settings").count(), 2, "{error}");
+}
+
+#[test]
+fn unused_unit_is_no_member() {
+    let unit = "[Service]\nExecStart=/usr/bin/etcd --data-dir DIR/data";
+    assert!(choose(&[unit, unit]).err().unwrap().contains("is not configured or enabled"));
+}
+
+#[test]
+fn only_a_direct_start_is_exact_and_only_the_hosts_binary_is_named() {
+    let binary = || Runs::Binary("/opt/etcd".into());
+    let image = || Runs::Image("r/etcd:3".to_owned());
+    for (text, is_exact, runs) in [
+        ("[Service]\nExecStart=/opt/etcd --data-dir /d", true, binary()),
+        ("[Service]\nPrivateTmp=yes\nExecStart=/opt/etcd --data-dir /tmp/d", false, binary()),
+        ("[Service]\nRootDirectory=/jail\nExecStart=/opt/etcd --data-dir /d", false, Runs::Unknown),
+        ("[Service]\nExecStart=/bin/sh -c 'A=$(nproc) /opt/etcd --data-dir /d'", true, binary()),
+        ("[Service]\nExecStart=/bin/sh -c '. /env; /opt/etcd --data-dir /d'", false, binary()),
+        (
+            "[Service]\nExecStart=/usr/bin/rkt run a -- /opt/etcd --data-dir /d",
+            false,
+            Runs::Unknown,
+        ),
+        (
+            "[Service]\nExecStart=docker run -v /d:/d r/etcd:3 /opt/etcd --data-dir /d",
+            false,
+            image(),
+        ),
+        (&POD.replace("    command:", "    image: r/etcd:3\n    command:"), true, image()),
+        ("ETCD_DATA_DIR=/d\n", false, Runs::Unknown),
+    ] {
+        let member = choose(&[text]).unwrap();
+        assert_eq!((member.is_exact, member.runs), (is_exact, runs), "{text}");
+    }
+}
+
+#[test]
+fn steps_name_the_members_own_manifest() {
+    let member = choose(&[POD]).unwrap();
+    assert_eq!(
+        member.stop_command(),
+        "mv /etc/kubernetes/manifests/etcd0.service /etc/kubernetes/"
+    );
+    assert!(member.start_after_stop_command().starts_with("mv /etc/kubernetes/etcd0.service "));
 }

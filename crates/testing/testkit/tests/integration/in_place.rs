@@ -1,6 +1,7 @@
 //! `etcdutl recover --in-place`, `snapshot restore --in-place` and `reset`, with real processes. `tests/manual` runs them under systemd.
 
 mod kills;
+mod model;
 
 use std::fs;
 use std::path::PathBuf;
@@ -98,7 +99,7 @@ fn in_place_commands_refuse_until_it_is_their_turn() {
     refuses(&site, 0, RESET, "no cluster is known to work");
     site.start(0, &[]);
     site.wait_for_value(0, "v");
-    refuses(&site, 1, RECOVER, "etcdutl reset");
+    refuses(&site, 1, RECOVER, "etcdutl reset --peer http");
 
     // As on kubeadm's first node, its settings would bootstrap a cluster of one.
     let alone = format!("--initial-cluster=m1={}", site.peer_url(1));
@@ -259,4 +260,185 @@ fn in_place_commands_recover_a_cluster_of_real_etcd() {
     site.start_program(0, &real, &[], &[]);
     site.wait_for_value(0, "v");
     join_by_hand(&mut site, &real, "the cluster runs etcd");
+}
+
+#[test]
+fn in_place_reset_adds_a_member_of_etcd_by_hand() {
+    if !embed::are_there_or_skip() {
+        return;
+    }
+    let real = embed::find("3.5").unwrap();
+    let mut site = Site::new(2, &[NO_HEALTH_CHECK]);
+    site.start(0, &[]);
+    site.start_program(1, &real, &[], &[]);
+    site.wait_for_voters(0, 2);
+    put(&site, 0, "v");
+    (0..2).for_each(|member| site.kill(member));
+    succeeds(&site, 0, RECOVER, "from the data");
+    site.start(0, &[]);
+    site.wait_for_value(0, "v");
+    join_by_hand(&mut site, &real, "it runs etcd");
+}
+
+#[test]
+fn in_place_reset_by_hand_keeps_old_settings_from_bootstrapping() {
+    let mut site = Site::running(2, &[NO_HEALTH_CHECK]);
+    put(&site, 0, "v");
+    (0..2).for_each(|member| site.kill(member));
+    succeeds(&site, 0, RECOVER, "from the data");
+    site.start(0, &[]);
+    site.wait_for_value(0, "v");
+    add_to_unit(&site, 1, "--initial-cluster-state=existing");
+    succeeds(&site, 1, &format!("{RESET} --join-by-hand"), "member add");
+    site.ctl(0, &format!("member add m1 --peer-urls {}", site.peer_url(1))).unwrap();
+    // The start does not get the changed unit.
+    site.start(1, &[]);
+    site.wait_for_value(1, "v");
+    site.wait_until(1, "its guard is deleted", || !site.data(1).join("member/RESET").exists());
+}
+
+#[test]
+fn in_place_restores_on_all_members_give_one_cluster_when_they_start_together() {
+    let mut site = Site::running(3, &[NO_HEALTH_CHECK]);
+    put(&site, 0, "v");
+    let file = site.path("snapshot.db").display().to_string();
+    site.ctl(0, &format!("snapshot save {file}")).unwrap();
+    (0..3).for_each(|member| site.kill(member));
+    (0..3).for_each(|member| {
+        drop(succeeds(&site, member, &format!("{RESTORE} {file}"), "new cluster"))
+    });
+    (0..3).for_each(|member| site.start(member, &[]));
+    let with = |site: &Site, text| {
+        Vec::from_iter((0..3).filter(|member| site.log(*member).contains(text)))
+    };
+    let (refusal, ready) = ("only one cluster may serve", "ready to serve client requests");
+    testenv::wait_until("all have decided", || {
+        with(&site, refusal).len() + with(&site, ready).len() == 3
+    });
+    let [first] = with(&site, ready)[..] else { panic!("{:?} serve", with(&site, ready)) };
+
+    // A supervisor restarts the others, also while the first one is down.
+    let others = with(&site, refusal);
+    site.kill(first);
+    for &member in &others {
+        site.kill(member);
+        site.start(member, &[]);
+        testenv::wait_until("it refuses again", || {
+            site.log(member).contains("an earlier start has found")
+        });
+    }
+    site.start(first, &[]);
+    site.wait_for_value(first, "v");
+
+    for member in others {
+        site.kill(member);
+        let output = succeeds(&site, member, RESET, "It joins by itself");
+        assert!(!output.to_lowercase().contains("later writes"), "{output}");
+        site.start(member, &[]);
+    }
+    site.wait_for_voters(first, 3);
+}
+
+#[test]
+fn in_place_recovery_prefers_the_backups_to_a_longer_log_of_a_deposed_leader() {
+    let mut site = Site::new(3, &[]);
+    let store = site.path("backups");
+    fs::create_dir(&store).unwrap();
+    let backups = format!("--backup-url={}", store.display());
+    start_all(&mut site, &[&backups]);
+    site.ctl(0, "move-leader m0 --cluster").unwrap();
+    back_up(&site, 0);
+    (1..3).for_each(|member| site.kill(member));
+    // The leader takes these until it notices, after an election timeout, that it has no quorum.
+    std::thread::scope(|scope| {
+        for _ in 0..12 {
+            scope.spawn(|| site.ctl(0, "put k unanswered --command-timeout=2s").unwrap_err());
+        }
+    });
+    site.kill(0);
+    (1..3).for_each(|member| site.start(member, &[&backups]));
+    put(&site, 1, "acknowledged");
+    back_up(&site, 1);
+    (1..3).for_each(|member| site.kill(member));
+
+    let report = site.utl(&format!("recover {} --dry-run", site.data(0).display()));
+    assert!(report.contains("THE BACKUPS HAVE MORE"), "{report}");
+    succeeds(&site, 0, RECOVER, "from the backups");
+    site.start(0, &[]);
+    site.wait_for_value(0, "acknowledged");
+}
+
+#[test]
+fn in_place_restore_refuses_while_the_own_store_grows_but_a_rehearsal_goes_on() {
+    let mut site = Site::new(1, &[]);
+    let store = site.path("backups");
+    fs::create_dir(&store).unwrap();
+    let backups =
+        [&format!("--backup-url={}", store.display()), "--backup-log", "--backup-log-interval=1s"];
+    site.start(0, &backups);
+    put(&site, 0, "v");
+    back_up(&site, 0);
+    // This machine knows no address of the running member.
+    let other = site.add_machine();
+    let alone = format!("--initial-cluster=m1={}", site.peer_url(other));
+    site.start(other, &[&alone]);
+    site.wait_for_value(other, "");
+    site.lose_data(other);
+
+    let is_done = std::sync::atomic::AtomicBool::new(false);
+    let (refused, rehearsed) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(std::sync::atomic::Ordering::Relaxed) {
+                put(&site, 0, "v");
+            }
+        });
+        let unit = add_to_unit(&site, other, &format!("{} --backup-log", backups[0]));
+        let refused = site.utl_on(other, RESTORE);
+        fs::write(site.data(other).with_extension("service"), unit).unwrap();
+        let rehearsed = site.utl_on(other, &format!("{RESTORE} {}", store.display()));
+        is_done.store(true, std::sync::atomic::Ordering::Relaxed);
+        (refused, rehearsed)
+    });
+    assert!(refused.unwrap_err().contains("m0 has just written to its backups"));
+    assert!(rehearsed.unwrap().contains("ANOTHER CLUSTER: m0 wrote it"));
+    site.start(other, &[&alone]);
+    site.wait_for_value(other, "v");
+}
+
+#[test]
+fn in_place_restore_by_a_settings_file_needs_data_or_the_directorys_name() {
+    let mut site = Site::running(1, &[]);
+    let file = site.path("snapshot.db").display().to_string();
+    site.ctl(0, &format!("snapshot save {file}")).unwrap();
+    site.lose_data(0);
+    let (data, url) = (site.data(0).display().to_string(), site.peer_url(0));
+    let settings = format!(
+        "ETCD_NAME=m0\nETCD_DATA_DIR={data}\nETCD_LISTEN_PEER_URLS={url}\nETCD_INITIAL_ADVERTISE_PEER_URLS={url}\n"
+    );
+    fs::write(site.data(0).with_extension("service"), settings).unwrap();
+    let restore = format!("{RESTORE} {file}");
+    refuses(&site, 0, &restore, "name it with --data-dir");
+    assert!(!site.data(0).exists());
+    refuses(
+        &site,
+        0,
+        &format!("{restore} --data-dir={data}/other"),
+        "is not the member's data directory",
+    );
+    succeeds(&site, 0, &format!("{restore} --data-dir={data}"), "only member");
+    succeeds(&site, 0, &restore, "Its old data is in");
+}
+
+#[test]
+fn in_place_recovery_keeps_a_separate_wal_where_etcd_does_not_delete_it() {
+    let volume = tempfile::tempdir_in("/dev/shm").unwrap();
+    let wal = volume.path().join("wal");
+    let mut site = Site::new(2, &[]);
+    site.start(0, &[&format!("--wal-dir={}", wal.display())]);
+    site.start(1, &[]);
+    put(&site, 0, "v");
+    (0..2).for_each(|member| site.kill(member));
+    succeeds(&site, 0, RECOVER, "from the data");
+    fs::remove_dir_all(wal).unwrap();
+    assert_ne!(fs::read_dir(kept(&site, 0)[0].join("member/wal")).unwrap().count(), 0);
 }

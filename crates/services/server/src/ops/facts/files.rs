@@ -89,6 +89,7 @@ fn volumes(config: &Config, volumes: &stages::Volumes) -> Vec<Volume> {
     // The largest number stands for a volume that cannot be measured.
     all.map(|(path, free_bytes, needed_bytes, damaged_file_bytes)| {
         (free_bytes != u64::MAX).then(|| Volume {
+            kept_bytes: kept_bytes(&path),
             path: absolute(&path),
             free_bytes,
             needed_bytes,
@@ -97,6 +98,38 @@ fn volumes(config: &Config, volumes: &stages::Volumes) -> Vec<Volume> {
     })
     .collect::<Option<_>>()
     .unwrap_or_default()
+}
+
+/// Returns the earlier data in a data or WAL directory, and beside it.
+fn kept_bytes(dir: &Path) -> BTreeMap<String, u64> {
+    let beside = format!("{}.old-", dir.file_name().unwrap_or_default().to_string_lossy());
+    let [member, snap, wal] = ["member", "member/snap", "member/wal"].map(|part| dir.join(part));
+    let own =
+        [dir, &member, &snap, &wal].into_iter().flat_map(|dir| [(dir, "old-"), (dir, "removed")]);
+    let places = own.chain([(dir.parent().unwrap_or(dir), beside.as_str())]);
+    let mut kept = BTreeMap::new();
+    for (parent, prefix) in places {
+        for entry in std::fs::read_dir(parent).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(prefix) {
+                kept.insert(absolute(&entry.path()), tree_bytes(&entry.path(), KEPT_DEPTH));
+            }
+        }
+    }
+    kept.retain(|_, bytes| *bytes > 0);
+    kept
+}
+
+/// A kept directory has the files of a member in `member/snap` and `member/wal`.
+const KEPT_DEPTH: u32 = 3;
+
+/// Returns the space that the readable files take, without following links.
+fn tree_bytes(path: &Path, depth: u32) -> u64 {
+    let Ok(found) = path.symlink_metadata() else { return 0 };
+    if !found.is_dir() || depth == 0 {
+        return std::os::unix::fs::MetadataExt::blocks(&found).saturating_mul(512);
+    }
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    entries.map(|entry| tree_bytes(&entry.path(), depth - 1)).sum()
 }
 
 fn descriptors() -> Option<Descriptors> {

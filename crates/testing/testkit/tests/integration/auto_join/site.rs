@@ -148,7 +148,8 @@ impl Site {
     fn write_unit(&self, member: usize, options: &Options) {
         let url = self.peer_url(member);
         let unit = format!(
-            "[Service]\nExecStart=etcd --name=m{member} --data-dir={} --listen-peer-urls={url} --initial-advertise-peer-urls={url} {}\n",
+            "[Service]\nExecStart={} --name=m{member} --data-dir={} --listen-peer-urls={url} --initial-advertise-peer-urls={url} {}\n",
+            options.program.display(),
             options.data_dir.display(),
             options.flags.join(" ")
         );

@@ -1,0 +1,88 @@
+//! Watches whether the old cluster still writes to its backups. It then runs, although this machine cannot reach it.
+
+use std::time::{Duration, Instant};
+
+use automation::recovery::Refusal;
+use backup_format::{Catalog, Chain, Point, Scope, Target};
+use cmdline::{Failure, Flags};
+use ids::ClusterId;
+
+use super::member::Stopped;
+use super::peers::Others;
+use super::{report, steps};
+use crate::Outcome;
+use crate::archived::{Access, Archive, SHORT_RETRY_TIMEOUT};
+
+/// Added for the upload itself.
+const UPLOAD_MARGIN: Duration = Duration::from_secs(3);
+const WAIT_MAX: Duration = Duration::from_secs(35);
+const POLL: Duration = Duration::from_secs(1);
+
+/// The end of the backups when the command began.
+pub(super) struct Watch<'a> {
+    access: &'a Access,
+    /// The only cluster whose uploads count.
+    cluster_id: Option<ClusterId>,
+    end: Option<Point>,
+    /// The time by which a cluster that has writes uploads again.
+    due: Instant,
+}
+
+impl<'a> Watch<'a> {
+    /// A cluster uploads one `--backup-log-interval` after a write. If its last write is older than three, it is idle or down, so a recovery
+    /// after a real loss rarely waits. Nor does a planned restore wait that long, in which the other machines are up.
+    pub(super) fn begin(
+        member: &Stopped,
+        (access, cluster_id): (&'a Access, Option<ClusterId>),
+        others: Others,
+        flags: &Flags,
+    ) -> Result<Self, Failure> {
+        let catalog = list(access, flags)?;
+        let end = last_chain(&catalog, cluster_id).map(Chain::end);
+        let interval = member.config().backup.as_ref().and_then(|backup| backup.log_interval);
+        let intervals = if others == Others::Stopped { 1 } else { 3 };
+        let wait = interval.zip(end).map(|(interval, end)| {
+            let pause_max = interval.saturating_mul(intervals).saturating_add(UPLOAD_MARGIN);
+            pause_max.saturating_sub(catalog.now.since(end.time))
+        });
+        let due = Instant::now() + wait.unwrap_or_default().min(WAIT_MAX);
+        Ok(Self { access, cluster_id, end, due })
+    }
+
+    /// Refuses if the next upload comes.
+    pub(super) fn wait(&self, member: &Stopped, flags: &Flags) -> Outcome {
+        if Instant::now() < self.due {
+            report("Waiting", "to see whether the old cluster still writes to its backups")?;
+        }
+        while Instant::now() < self.due {
+            std::thread::sleep(POLL);
+            self.check(member, flags)?;
+        }
+        Ok(())
+    }
+
+    /// Refuses if there has been an upload.
+    pub(super) fn check(&self, member: &Stopped, flags: &Flags) -> Outcome {
+        let catalog = list(self.access, flags)?;
+        let mark = |point: Point| (point.time, point.index);
+        match last_chain(&catalog, self.cluster_id) {
+            Some(chain) if Some(mark(chain.end())) > self.end.map(mark) => {
+                let writer = chain.manifest.member_name.clone();
+                Err(steps::refused(&member.installed, &Refusal::BackupsGrow { writer }))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+fn list(access: &Access, flags: &Flags) -> Result<Catalog, Failure> {
+    let mut archive = Archive::open_with(access, flags, SHORT_RETRY_TIMEOUT)?;
+    archive.list_logs(Scope::Restore(Target::Latest))?;
+    Ok(archive.catalog)
+}
+
+/// Returns the chain that was written to last.
+fn last_chain(catalog: &Catalog, cluster_id: Option<ClusterId>) -> Option<&Chain> {
+    let counts = |chain: &&Chain| cluster_id.is_none_or(|id| id == chain.manifest.cluster_id);
+    catalog.chains.iter().filter(counts).max_by_key(|chain| (chain.end().time, chain.end().index))
+}
