@@ -189,8 +189,11 @@ scripts() {
     # A snapshot that is ahead of the cluster is kept, also by the job of retcd's chart.
     etcdutl snapshot restore "${saved[1]}" --data-dir ahead --bump-revision 1000 --mark-compacted &>/dev/null
     cp ahead/member/snap/db snapshots/db-2020-01-01_00-00
+    cp ahead/member/snap/db snapshots/db-2999-01-01_00-00
     env MY_STS_NAME=kv ETCD_CLUSTER_DOMAIN=test ETCD_SNAPSHOTS_DIR=snapshots ETCDCTL_DIAL_TIMEOUT=500ms "$scripts/snapshot.sh"
     cmp ahead/member/snap/db snapshots/db-2020-01-01_00-00.revision-1001
+    # That one was within the history limit.
+    cmp ahead/member/snap/db snapshots/db-2999-01-01_00-00.revision-1001
     cp ahead/member/snap/db daily.db
     for member in 1 2; do
         RETCD_CHART_REPLACES=daily.db ETCDCTL_ENDPOINTS=127.0.0.$member:2379 ETCDCTL_USER="root:$ETCD_ROOT_PASSWORD" \

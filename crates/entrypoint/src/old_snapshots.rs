@@ -31,7 +31,7 @@ pub(crate) fn keep_if_ahead(path: &Path, revision: i64) -> Result<bool> {
         Ok(_) => return Ok(false),
         // Otherwise a damaged file would stop all further snapshots.
         Err(error) => {
-            eprintln!("entrypoint: {} is replaced without a check: {error:#}", path.display());
+            eprintln!("entrypoint: cannot check the revision of {}: {error:#}", path.display());
             return Ok(false);
         }
     };

@@ -37,7 +37,11 @@ pub(super) fn has_data(data: &Path) -> bool {
 /// Returns whether the member's data is in Bitnami's directory instead of the one that `ETCD_DATA_DIR` names.
 pub(super) fn is_in_bitnami_dir(named: &Path, bitnami: &Path) -> Result<bool> {
     let identity = |path: &Path| fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
-    if !has_data(bitnami) || identity(named) == identity(bitnami) {
+    // The image has Bitnami's directory in any case, and most users cannot look into it.
+    if !bitnami.join("member").exists()
+        || !has_data(bitnami)
+        || identity(named) == identity(bitnami)
+    {
         return Ok(false);
     }
     if has_data(named) {
@@ -49,4 +53,20 @@ pub(super) fn is_in_bitnami_dir(named: &Path, bitnami: &Path) -> Result<bool> {
         );
     }
     Ok(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_directory_of_bitnami_is_not_taken_for_the_members() {
+        let dir = tempfile::tempdir().unwrap();
+        let (named, bitnami) = (dir.path().join("named"), dir.path().join("bitnami"));
+        fs::create_dir_all(named.join("member/wal")).unwrap();
+        // A loop of links fails for root too.
+        std::os::unix::fs::symlink(&bitnami, &bitnami).unwrap();
+        assert!(has_data(&bitnami));
+        assert!(!is_in_bitnami_dir(&named, &bitnami).unwrap());
+    }
 }

@@ -65,7 +65,7 @@ fn reason_to_stay(settings: &Settings) -> Option<&'static str> {
         Some(
             "it would not join again without ETCD_AUTO_JOIN=true and ETCD_AUTO_JOIN_AFTER_REMOVAL=true",
         )
-    } else if settings.get("ETCD_CONFIG_FILE").is_some()
+    } else if settings.get("ETCD_CONFIG_FILE").or(settings.get("ETCD_CFG_CONFIG_FILE")).is_some()
         || Path::new("/").join(CONFIG_FILE).is_file()
     {
         Some(

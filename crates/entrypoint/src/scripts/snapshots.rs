@@ -69,12 +69,17 @@ fn delete_old(directory: &Path, new: &str, limit: usize) -> Result<()> {
     names.sort_unstable();
     // A volume on which etcdutl cannot open files must not fill up.
     let revision = file_revision(&directory.join(new)).unwrap_or(i64::MAX);
+    // After a loss of the data, the latest files are ahead. By the time that they expire, the cluster may have passed them.
+    while let Some(latest) = names.last()
+        && keep_if_ahead(&directory.join(latest), revision)?
+    {
+        names.pop();
+    }
     for name in names.iter().rev().skip(limit) {
         let path = directory.join(name);
-        if keep_if_ahead(&path, revision)? {
-            continue;
+        if !keep_if_ahead(&path, revision)? {
+            fs::remove_file(&path).with_context(|| format!("delete {}", path.display()))?;
         }
-        fs::remove_file(&path).with_context(|| format!("delete {}", path.display()))?;
     }
     Ok(())
 }
