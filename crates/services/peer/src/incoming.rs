@@ -49,7 +49,9 @@ enum AskError {
     Request(#[from] http::Error),
     #[error("the member has been permanently removed from the cluster")]
     Removed,
-    #[error("the response with http status {0} is not from a member of this cluster")]
+    #[error(
+        "the response with http status {0} lacks this cluster's X-Etcd-Cluster-ID, so it is not from a member"
+    )]
     Foreign(StatusCode),
     #[error("unsupported stream type")]
     NoStreams,
@@ -104,7 +106,8 @@ impl Incoming {
                         if not_admitted >= ADMISSION_TRIES && refusals.is_due().is_some() {
                             tracing::warn!(remote_peer_id = %self.peer, %error, "ignored stream of remote peer");
                         }
-                    } else if let AskError::Incompatible(_) = error
+                    } else if let AskError::Incompatible(_) | AskError::Foreign(StatusCode::OK) =
+                        error
                         && let Some(count) = refusals.is_due()
                     {
                         tracing::warn!(remote_peer_id = %self.peer, %error, count, "request sent was ignored by remote peer");

@@ -10,6 +10,8 @@
 //! Example: `a` holds the lock, and the call of `b` is cancelled. If the deletion is applied before `a` unlocks, `b` leaves the queue.
 //! Otherwise `b` holds the lock, as if only the response had been lost, until it unlocks or its lease ends.
 //!
+//! A call that waits at a member that stops fails, and leaves the queue by the same rule.
+//!
 //! Only a call that has granted its own lease shares its key with no other, and always deletes it.
 //!
 //! Upstream: `client/v3/concurrency` (3.5). Differs: etcd deletes the key of a cancelled call in any case, which can give a lock two
@@ -27,7 +29,7 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::event::EventType;
 use rpc::errors::Error;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::local_client::{
     Caller, as_client_error, created_at, delete_op, end_of, found_by, key_of, oldest_below,
@@ -57,10 +59,22 @@ pub(super) async fn take_turn(
     let (has_own_lease, prefix) = (lease == 0, prefix_of(name));
     let lease = caller.lease(lease).await?;
     let place = Place { caller, key: key_of(&prefix, lease), prefix, lease, has_own_lease };
+    let server = place.caller.server();
+    let _in_queue = server.lock_calls.subscribe();
     let mut candidate = place.join(value.clone()).await?;
     loop {
-        if let Some(turn) = candidate.wait(value.as_ref()).await? {
-            return Ok(Some(turn));
+        let turn = tokio::select! {
+            biased;
+            turn = candidate.wait(value.as_ref()) => turn?,
+            () = server.health.stopping.wait_for(true) => {
+                // This is the last chance to propose. The response waits, so that a repeated call elsewhere comes after the deletion.
+                candidate.leaves = false;
+                place.delete(candidate.create_revision).await;
+                return Err(Error::Stopped.into());
+            }
+        };
+        if turn.is_some() {
+            return Ok(turn);
         }
         if candidate.has_created_key {
             return Ok(None);
@@ -119,6 +133,17 @@ impl Place {
 
     fn own_key(&self) -> RangeRequest {
         RangeRequest { key: self.key.clone(), ..RangeRequest::default() }
+    }
+
+    /// Takes the key with this create revision out of the queue.
+    async fn delete(&self, create_revision: i64) {
+        let (caller, request) = (&self.caller, self.leave(create_revision));
+        if let Err(error) = through_outages(caller, || caller.txn(request.clone())).await {
+            tracing::warn!(
+                error = error.message(),
+                "failed to delete the key of a cancelled lock or campaign"
+            );
+        }
     }
 
     /// Returns the transaction that takes the key with this create revision out of the queue, by the [module's rule](self).
@@ -220,14 +245,10 @@ impl Drop for Candidate {
         if !self.leaves || tokio::runtime::Handle::try_current().is_err() {
             return;
         }
-        let (caller, request) = (self.place.caller.clone(), self.place.leave(self.create_revision));
+        let (place, create_revision) = (self.place.clone(), self.create_revision);
         let mut leaving = Box::pin(async move {
-            if let Err(error) = through_outages(&caller, || caller.txn(request.clone())).await {
-                tracing::warn!(
-                    error = error.message(),
-                    "failed to delete the key of a cancelled lock or campaign"
-                );
-            }
+            let _in_queue = place.caller.server().lock_calls.subscribe();
+            place.delete(create_revision).await;
         });
         // The first poll makes the proposal. An unlock that follows the cancellation at once must not overtake it.
         if leaving.as_mut().now_or_never().is_none() {
@@ -246,17 +267,16 @@ async fn through_outages<T, F: Future<Output = Result<T, Status>>>(
     caller: &Caller,
     request: impl Fn() -> F,
 ) -> Result<T, Status> {
-    const PASSING: [Error; 4] = [
+    const PASSING: [Error; 5] = [
+        // A proposal has found no leader.
+        Error::ContextDeadlineExceeded,
         Error::Timeout,
         Error::TimeoutDueToLeaderFail,
         Error::TimeoutDueToConnectionLost,
         Error::RequestTooManyRequests,
     ];
-    let is_passing = |error: &Status| {
-        // The code is that of a proposal that found no leader.
-        error.code() == Code::DeadlineExceeded
-            || PASSING.iter().any(|passing| passing.message() == error.message())
-    };
+    let is_passing =
+        |error: &Status| PASSING.iter().any(|passing| passing.message() == error.message());
     loop {
         match request().await {
             Err(error) if is_passing(&error) => {}

@@ -25,6 +25,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use automation::fitness::Duty;
 use automation::join::{self, Change, Cluster, Dial, Dials, Found, Joiner, JoinerStatus, Wait};
+use automation::recovery;
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use ids::{ClusterId, MemberId};
@@ -456,23 +457,35 @@ impl<'a> Newcomer<'a> {
 }
 
 /// Checks a removal that an earlier release has recorded. Returns true once a quorum serves this member, and stops the member if the
-/// cluster does not list it.
+/// cluster does not list it, or has been replaced.
 async fn is_still_member(server: &Server, requests: &mut Requests<'_>) -> bool {
     tracing::warn!(
         "auto-join: an earlier release has recorded a removal of this member, which may be wrong. It starts with its data, and asks the cluster"
     );
     let mut rounds = Rounds::new();
-    while server.raft.linearizable().await.is_err() {
+    while !is_replaced(server, requests).await {
+        if server.raft.linearizable().await.is_ok() {
+            return true;
+        }
         match is_listed(server, requests).await {
             Ok(true) => rounds.pause(&Wait::CatchingUp).await,
-            Ok(false) => {
-                server.peers.removed();
-                return false;
-            }
+            Ok(false) => break,
             Err(wait) => rounds.pause(&wait).await,
         }
     }
-    true
+    server.peers.removed();
+    false
+}
+
+/// Returns whether a listed member serves in another cluster, which has reached this member's revision. The operator has then recovered or
+/// restored the cluster. One that has started empty does not count.
+async fn is_replaced(server: &Server, requests: &mut Requests<'_>) -> bool {
+    let peers = requests.ask_peers().await;
+    let mut ids = peers.iter().filter_map(recovery::cluster_of).map(|(id, _)| id);
+    let Some(id) = ids.find(|id| *id != server.local.cluster_id.0) else { return false };
+    let Ok(other) = join::find_own_cluster(&server.config.name, id, &peers) else { return false };
+    let revision = requests.confirm_quorum(&other).await.ok().and_then(|quorum| quorum.revision);
+    revision >= Some(server.storage.store.current_revision())
 }
 
 /// Returns whether the linearizable member list of this member's cluster has it.

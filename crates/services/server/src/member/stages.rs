@@ -306,6 +306,7 @@ fn new_server(
         forwarded_promotions: Default::default(),
         jobs: Default::default(),
         client_tasks: Arc::default(),
+        lock_calls: Default::default(),
         runtime: Arc::new(RuntimeConfig::new(&config)),
         rate_limits: Default::default(),
         audit: Arc::new(Audit::new(local.member_id)),

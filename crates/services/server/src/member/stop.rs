@@ -69,6 +69,9 @@ impl Member {
             );
         }
         self.log_close("closing");
+        // Waiting lock calls now leave their queues. Without a quorum, their keys stay until their leases end.
+        let _ = tokio::time::timeout(self.server.config.election, self.server.lock_calls.closed())
+            .await;
         // Drain first: a leader drops proposals while it transfers leadership.
         self.drain().await;
         self.yield_leadership().await;
@@ -132,8 +135,8 @@ impl Member {
         }
     }
 
-    /// Accepts no more calls, and waits until clients have the responses to those in progress. Watches, keep-alive streams and waiting
-    /// locks go on until the stages end.
+    /// Accepts no more calls, and waits until clients have the responses to those in progress. Watches and keep-alive streams
+    /// go on until the stages end.
     async fn drain(&self) {
         self.stopping.clients.send_replace(true);
         if tokio::time::timeout(DRAIN_LIMIT, self.stopping.clients.closed()).await.is_err() {

@@ -61,11 +61,17 @@ pub(super) async fn renew(
         {
             return Some(ForwardedLease::Found(ttl));
         }
+        let begun = Instant::now();
         let _permit = lane.enter(&server.leases).await;
+        let waited = begun.elapsed();
         let body = LeaseKeepAliveRequest { id: id.0 }.encode_to_vec();
         let decode = |body| answers::renewed(id.0, body);
         // Boxed, so that batched renewals do not pay for the size of this future.
-        Box::pin(post_lease_request(server, &urls, "/leases", body, decode)).await
+        let renewed = Box::pin(post_lease_request(server, &urls, "/leases", body, decode)).await?;
+        if let ForwardedLease::Found(_) = renewed {
+            server.leases.note_unbatched_renewal(waited);
+        }
+        Some(renewed)
     })
     .await
 }

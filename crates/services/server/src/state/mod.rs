@@ -103,6 +103,8 @@ pub(crate) struct Server {
     pub(crate) certificates: Arc<certificates::Certificates>,
     pub(crate) health: Arc<Health>,
     pub(crate) client_tasks: Arc<ClientTasks>,
+    /// Each `Lock` or `Campaign` call holds a receiver until it has its turn, or has left the queue.
+    pub(crate) lock_calls: watch::Sender<()>,
 }
 
 impl Server {

@@ -33,6 +33,10 @@ const PRIORITY_GAP_MAX: u64 = 2 * APPLY_GAP_MAX;
 /// How long a caller waits for a commit that has no space. The member may free some by itself.
 const SPACE_PATIENCE: Duration = Duration::from_secs(1);
 
+/// Delay of an attempt that has waited. A member that was paused learns of a new leader before it has looked at its clients' sockets. The
+/// runtime polls those before it fires a timer, which cancels the calls of clients that have left meanwhile.
+const SOCKET_CHECK: Duration = Duration::from_millis(2);
+
 /// A request to be brought through the log with [`RaftNode::propose`].
 #[derive(Debug)]
 pub(crate) struct Proposal<'a> {
@@ -243,7 +247,9 @@ impl RaftNode {
         let deadline = begun + self.config.request_timeout();
         let had_leader = self.status.leader() != raft::NodeId::NONE;
         let timed_out = || Refusal::from(self.leader_view().explain_timeout(begun.into_std()));
+        let mut has_waited = false;
         let refusal = loop {
+            has_waited |= self.status.leader() == raft::NodeId::NONE;
             if self.status.leader() == raft::NodeId::NONE
                 && let Err(refusal) = self.wait_for_leader(deadline).await
             {
@@ -253,6 +259,10 @@ impl RaftNode {
                 } else {
                     refusal
                 };
+            }
+            if std::mem::replace(&mut has_waited, true) {
+                // Boxed, so that other proposals do not pay for the size of this future.
+                Box::pin(tokio::time::sleep(SOCKET_CHECK)).await;
             }
             if proposal.interest.is_some_and(|interest| interest.strong_count() == 0) {
                 break Refusal::Dropped;

@@ -442,3 +442,21 @@ fn in_place_recovery_keeps_a_separate_wal_where_etcd_does_not_delete_it() {
     fs::remove_dir_all(wal).unwrap();
     assert_ne!(fs::read_dir(kept(&site, 0)[0].join("member/wal")).unwrap().count(), 0);
 }
+
+#[test]
+fn member_with_a_removal_record_of_0_4_joins_the_cluster_that_was_recovered_meanwhile() {
+    let mut site = Site::running(2, &[NO_HEALTH_CHECK, "--auto-join", "--auto-join-after-removal"]);
+    put(&site, 0, "v");
+    let record = site.data(1).join("member/auto-join");
+    site.wait_until(1, "it has finished its join", || !record.exists());
+    (0..2).for_each(|member| site.kill(member));
+    fs::write(record, r#"{"state":"removed"}"#).unwrap();
+    succeeds(&site, 0, RECOVER, "from the data");
+    site.start(0, &[]);
+    site.wait_for_value(0, "v");
+    site.start(1, &[]);
+    testenv::wait_until("it stops", || site.log(1).contains("was removed from the cluster"));
+    site.kill(1);
+    site.start(1, &[]);
+    site.wait_for_voters(0, 2);
+}

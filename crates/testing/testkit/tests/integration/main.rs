@@ -32,4 +32,5 @@ mod removal;
 mod scheduled_backups;
 mod scrub;
 mod tracing;
+mod waiting_locks;
 mod wal_damage;

@@ -28,7 +28,8 @@ const AHEAD_READ_BYTES: usize = 512;
 /// Size of hyper's write buffer, which is full while a large response waits for the client.
 const WRITE_BUFFER_BYTES: usize = 408 * 1024;
 /// A client that only shuts down its side does so right after its request. If the input ends later than this, the client has given up.
-const HALF_CLOSE_DELAY_MAX: Duration = Duration::from_millis(100);
+/// The time includes the delays of a busy client and a busy server.
+const HALF_CLOSE_DELAY_MAX: Duration = Duration::from_millis(900);
 /// Every response begins with these bytes, so they can be sent before it is known.
 const PROBE: &[u8] = b"HTTP/1.";
 /// Time between two bytes of the [`PROBE`]. Together they cover a round trip of 120 ms.

@@ -408,7 +408,7 @@ async fn http1_client_that_shuts_down_its_side_gets_the_response() {
 async fn http1_call_that_may_write_ends_at_once_when_its_client_gives_up() {
     let _watchdog = testenv::watchdog();
     let mut test = Test::http1("POST /1 HTTP/1.1\r\ncontent-length: 2\r\n\r\n{}").await;
-    sleep(Duration::from_millis(500)).await;
+    sleep(Duration::from_secs(1)).await;
     assert_eq!(test.calls_in_progress(), 1);
     test.served.client.shutdown().await.unwrap();
     sleep(Duration::from_millis(1)).await;

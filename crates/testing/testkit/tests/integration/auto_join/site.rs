@@ -106,7 +106,7 @@ impl Site {
         self.machines[member].ports.peer()
     }
 
-    fn client_url(&self, member: usize) -> String {
+    pub(crate) fn client_url(&self, member: usize) -> String {
         self.scheme.url(self.machines[member].ports.client())
     }
 
