@@ -70,46 +70,7 @@ pub(super) fn read_unit(
     }
     // The files override `Environment=`, whatever their order.
     for file in values("EnvironmentFile") {
-        if file.contains(['*', '?', '[', UNKNOWN]) {
-            launch.notes.push((
-                Outcome::Unchecked,
-                "an EnvironmentFile= with a wildcard or a specifier".to_owned(),
-            ));
-            continue;
-        }
-        match read(launch, file.trim_start_matches('-').as_ref()) {
-            Err(Error { source, .. })
-                if file.starts_with('-') && source.kind() == ErrorKind::NotFound =>
-            {
-                if file.starts_with("-/run/") {
-                    let reason = format!("EnvironmentFile={file}, which a start may create");
-                    launch.notes.push((Outcome::Unchecked, reason));
-                }
-            }
-            text => {
-                let text = text?;
-                launch.note_mentions(&text);
-                if text.lines().any(|line| line.trim_start().starts_with("export ETCD_")) {
-                    launch.notes.push((
-                        Outcome::Warning,
-                        format!("systemd ignores the lines with export in EnvironmentFile={file}"),
-                    ));
-                }
-                let variables = environment(&text);
-                for line in text
-                    .lines()
-                    .map(str::trim)
-                    .filter(|line| line.starts_with("--") || line.starts_with("ETCD_"))
-                {
-                    let key = line.split([' ', '=', '"', '\'', '\\']).next().unwrap_or_default();
-                    if !variables.iter().any(|(name, value)| name == key || value.contains(key)) {
-                        note_ignored(launch, line, "it is no assignment");
-                    }
-                }
-                launch.variables.extend(variables);
-                launch.environment_file = Some(file.trim_start_matches('-').into());
-            }
-        }
+        read_environment_file(launch, &file)?;
     }
     for word in values("UnsetEnvironment").flat_map(|line| split(&line)) {
         launch.variables.retain(|name, value| *name != word && format!("{name}={value}") != word);
@@ -147,6 +108,51 @@ pub(super) fn read_unit(
     }
     if values("RootDirectory").chain(values("RootImage")).next().is_some() {
         launch.program = None;
+    }
+    Ok(())
+}
+
+/// Reads a value of `EnvironmentFile=`.
+fn read_environment_file(launch: &mut Launch, file: &str) -> Result<(), Error> {
+    if file.contains(['*', '?', '[', UNKNOWN]) {
+        launch.notes.push((
+            Outcome::Unchecked,
+            "an EnvironmentFile= with a wildcard or a specifier".to_owned(),
+        ));
+        return Ok(());
+    }
+    match read(launch, file.trim_start_matches('-').as_ref()) {
+        Err(Error { source, .. })
+            if file.starts_with('-') && source.kind() == ErrorKind::NotFound =>
+        {
+            if file.starts_with("-/run/") {
+                let reason = format!("EnvironmentFile={file}, which a start may create");
+                launch.notes.push((Outcome::Unchecked, reason));
+            }
+        }
+        text => {
+            let text = text?;
+            launch.note_mentions(&text);
+            if text.lines().any(|line| line.trim_start().starts_with("export ETCD_")) {
+                launch.notes.push((
+                    Outcome::Warning,
+                    format!("systemd ignores the lines with export in EnvironmentFile={file}"),
+                ));
+            }
+            let variables = environment(&text);
+            for line in text
+                .lines()
+                .map(str::trim)
+                .filter(|line| line.starts_with("--") || line.starts_with("ETCD_"))
+            {
+                let key = line.split([' ', '=', '"', '\'', '\\']).next().unwrap_or_default();
+                if !variables.iter().any(|(name, value)| name == key || value.contains(key)) {
+                    note_ignored(launch, line, "it is no assignment");
+                }
+            }
+            launch.variables.extend(variables);
+            launch.environment_file = Some(file.trim_start_matches('-').into());
+        }
     }
     Ok(())
 }
