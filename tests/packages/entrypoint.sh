@@ -191,16 +191,16 @@ scripts() {
     cp ahead/member/snap/db snapshots/db-2020-01-01_00-00
     cp ahead/member/snap/db snapshots/db-2999-01-01_00-00
     env MY_STS_NAME=kv ETCD_CLUSTER_DOMAIN=test ETCD_SNAPSHOTS_DIR=snapshots ETCDCTL_DIAL_TIMEOUT=500ms "$scripts/snapshot.sh"
-    cmp ahead/member/snap/db snapshots/db-2020-01-01_00-00.revision-1001
+    cmp ahead/member/snap/db snapshots/db-2020-01-01_00-00.revision-1000
     # That one was within the history limit.
-    cmp ahead/member/snap/db snapshots/db-2999-01-01_00-00.revision-1001
+    cmp ahead/member/snap/db snapshots/db-2999-01-01_00-00.revision-1000
     cp ahead/member/snap/db daily.db
     for member in 1 2; do
         RETCD_CHART_REPLACES=daily.db ETCDCTL_ENDPOINTS=127.0.0.$member:2379 ETCDCTL_USER="root:$ETCD_ROOT_PASSWORD" \
             "$scripts/entrypoint.sh" etcdctl snapshot save daily.db
     done
     saved=(daily.db*)
-    [ "${saved[*]}" = 'daily.db daily.db.revision-1001' ] || fail "the chart's job left ${saved[*]}"
+    [ "${saved[*]}" = 'daily.db daily.db.revision-1000' ] || fail "the chart's job left ${saved[*]}"
 
     in_pod 3 "$scripts/prestop.sh"
     # The first pod stays too. It waits for the other pods, so it runs in the background.
