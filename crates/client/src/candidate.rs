@@ -41,12 +41,12 @@ impl Places {
     }
 }
 
-/// Who can compete with a lease.
+/// A lease, and the clients that can use it for a lock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Lease {
     /// Only this client, whose session has granted it.
     OfSession(i64),
-    /// Anybody, because the caller has brought it.
+    /// Any client, because the caller has passed it in.
     Shared(i64),
 }
 
