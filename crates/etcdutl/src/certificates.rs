@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::output::Format;
 use crate::spec::Command;
-use crate::{Invocation, Outcome, print, print_error};
+use crate::{Invocation, Outcome, exposure, print, print_error};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
@@ -283,6 +283,7 @@ fn commit(pki: Pki, folder: &str, next: &str) -> Outcome {
     let rotation = rotation_note(&pki, folder);
     let files = copy_note("settings", pki.updated_files());
     let changed = pki.commit().map_err(Failure::error)?;
+    exposure::warn(Path::new(folder));
     let folders = copy_note("folders", changed.iter().map(PathBuf::as_path));
     if folders.is_empty() && files.is_empty() {
         print("No folder or setting has changed.\n")?;
@@ -328,6 +329,7 @@ fn renew_files(files: &[String], flags: &Flags, days: Option<u32>) -> Outcome {
 
 fn list(folder: &str, is_json: bool) -> Outcome {
     let pki = Pki::open(Path::new(folder)).map_err(Failure::error)?;
+    exposure::warn(Path::new(folder));
     let (mut table, mut documents) = (Vec::new(), Vec::new());
     for pki::Row { file, certificate, status } in pki.list().map_err(Failure::error)? {
         let (expires, hosts) = (format_time(certificate.validity.not_after), certificate.hosts());

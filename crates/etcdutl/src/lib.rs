@@ -19,6 +19,7 @@ mod compressed;
 mod defrag;
 mod describe;
 mod entries;
+mod exposure;
 mod files;
 mod hashkv;
 mod help;

@@ -158,6 +158,7 @@ impl Identities {
                 invalid()
             )));
         }
+        textfile::check_not_encrypted(&bytes)?;
         for line in textfile::decode(&bytes)
             .map_err(|cause| io::Error::other(format!("{}: {cause}", invalid())))?
             .lines()

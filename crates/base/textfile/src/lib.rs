@@ -64,6 +64,30 @@ fn read_limited(file: File, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Checks that a file with keys is not encrypted by one of the tools that keep secrets in version control.
+///
+/// # Errors
+/// It is encrypted. The error names the tool.
+pub fn check_not_encrypted(bytes: &[u8]) -> io::Result<()> {
+    const SOPS: &[u8] = b"\"ENC[AES256_GCM,";
+    const HEADERS: [(&[u8], &str, &str); 5] = [
+        (b"\0GITCRYPT\0", "git-crypt", "git-crypt unlock"),
+        (b"$ANSIBLE_VAULT;", "Ansible Vault", "ansible-vault decrypt"),
+        (b"age-encryption.org/v1\n", "age", "age --decrypt"),
+        (b"-----BEGIN AGE ENCRYPTED FILE-----", "age", "age --decrypt"),
+        (b"-----BEGIN PGP MESSAGE-----", "PGP", "gpg --decrypt"),
+    ];
+    let (tool, command) = match HEADERS.iter().find(|(header, ..)| bytes.starts_with(header)) {
+        Some((_, tool, command)) => (*tool, *command),
+        None if bytes.starts_with(b"{") && bytes.windows(SOPS.len()).any(|part| part == SOPS) => {
+            ("SOPS", "sops decrypt")
+        }
+        None => return Ok(()),
+    };
+    let cause = format!("it is encrypted with {tool}; first run `{command}`");
+    Err(io::Error::new(io::ErrorKind::InvalidData, cause))
+}
+
 /// Returns the text with `\n` as its line end. Files that were joined may each have a BOM, so it is removed from the start of every line.
 ///
 /// # Errors

@@ -4,6 +4,7 @@ mod archived;
 mod compressed;
 mod pki;
 mod places;
+mod secrets;
 
 use std::fs;
 use std::path::Path;

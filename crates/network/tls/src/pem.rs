@@ -74,10 +74,11 @@ pub fn blocks(pem: &[u8]) -> Vec<Block> {
 /// Reads a file in PEM or DER, and converts UTF-16. If that is invalid, [`parse`] reports it.
 ///
 /// # Errors
-/// The file cannot be read, or is too large.
+/// The file cannot be read, is too large, or is encrypted as a whole.
 pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    let bytes =
-        textfile::read_bytes(path, FILE_BYTES_MAX).map_err(|source| Error::file(path, source))?;
+    let bytes = textfile::read_bytes(path, FILE_BYTES_MAX)
+        .and_then(|bytes| textfile::check_not_encrypted(&bytes).map(|()| bytes))
+        .map_err(|source| Error::file(path, source))?;
     Ok(if let Ok(Cow::Owned(converted)) = textfile::to_utf8(&bytes) { converted } else { bytes })
 }
 

@@ -22,6 +22,8 @@ use crate::{Error, format_time, now, refuse, settings};
 
 /// The name of the first client. With authentication, it is etcd's administrator.
 const ADMINISTRATOR: &str = "root";
+/// Only `init` writes it, so that a team can delete it and commit the folder encrypted.
+const GITIGNORE: &str = "# Written by etcdutl, because this folder has private keys.\n*\n";
 /// The certificates of all members are valid for these hosts.
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
@@ -117,6 +119,7 @@ impl Pki {
             has_auto_join: false,
         };
         let mut pki = Self::new(folder, state);
+        pki.folder.write(".gitignore".to_owned(), GITIGNORE);
         pki.create_cas()?;
         pki.write_crls()?;
         pki.add_client(ADMINISTRATOR, &ClientOptions { days, ..ClientOptions::default() })?;
