@@ -13,7 +13,7 @@ TMPDIR: /var/lib/etcd
 # For the preStop hook: this name has the addresses of all members' pods.
 RETCD_SERVICE: {{ .Release.Name }}-members.{{ .Release.Namespace }}.svc
 # The entrypoint logs these lines. They are part of the pod, so that an update with only a mistyped value logs them too.
-RETCD_CHART_WARNINGS: {{ include "retcd.unknown-values" . | trim | toJson }}
+RETCD_CHART_WARNINGS: {{ include "retcd.value-warnings" . | toJson }}
 ETCD_NAME: $(RETCD_POD)
 ETCD_DATA_DIR: /var/lib/etcd/data
 ETCD_LISTEN_CLIENT_URLS: {{ $scheme }}://0.0.0.0:2379
