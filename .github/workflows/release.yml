@@ -1,4 +1,5 @@
-# Builds the packages for a version tag, attaches them to a draft release, and pushes the images and the chart. It attests all of them.
+# Builds the packages for a version tag, attaches them to a draft release, and pushes the images and the chart.
+# It attests all of them, except in a private repository, where GitHub offers that only with an Enterprise plan.
 name: release
 
 on:
@@ -70,21 +71,33 @@ jobs:
       id-token: write
       attestations: write
     steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v4
         with:
           name: packages
-      - run: sha256sum --check SHA256SUMS
+          path: target/upload
+      - name: Sign the rpms, if the repository has a key
+        env:
+          RPM_SIGNING_KEY: ${{ secrets.RPM_SIGNING_KEY }}
+        run: |
+          sudo apt-get -q update
+          sudo apt-get -q install -y --no-install-recommends rpm
+          .ci/sign target/upload
+          cd target/upload && sha256sum --check SHA256SUMS
       - name: Attest all files
+        if: ${{ !github.event.repository.private }}
         uses: actions/attest-build-provenance@v3
         with:
-          subject-path: ${{ github.workspace }}/*
+          subject-path: target/upload/*
       - name: Create the draft release
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
         run: |
           gh release create "$GITHUB_REF_NAME" --draft --verify-tag --title "$GITHUB_REF_NAME" \
-            --notes "Read CHANGELOG.md before you upgrade." ./*
+            --notes "Read CHANGELOG.md before you upgrade." target/upload/*
 
   # The runner's image has skopeo, helm and jq.
   push:
@@ -114,6 +127,7 @@ jobs:
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           .ci/push target/upload "ghcr.io/$GITHUB_REPOSITORY_OWNER" >target/digests
       - name: Attest the images and the chart
+        if: ${{ !github.event.repository.private }}
         uses: actions/attest-build-provenance@v3
         with:
           subject-checksums: target/digests

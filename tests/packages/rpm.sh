@@ -97,6 +97,27 @@ fedora() {
 
 # An update of an earlier retcd, which had started a new cluster beside the data of Fedora's package. It has the version of the last
 # release, and rpm refuses a package that is not newer.
+# rpm 6 demands a signature by default. Older versions do with this macro.
+rpm_signature() {
+    local strict=(command rpm --dbpath "$scratch/db" --define '_pkgverify_level all' --install --test --nodeps) key
+    mount -t tmpfs packages "$scratch"
+    mkdir -m 700 "$scratch"/{release,gpg}
+    cd "$scratch/release"
+    cp "$packages"/*.rpm .
+    sha256sum ./*.rpm >SHA256SUMS
+    RPM_SIGNING_KEY='' "$repository/.ci/sign" .
+    ! "${strict[@]}" ./*.rpm 2>../said || fail "the unsigned package is accepted"
+    grep 'does not verify' ../said
+    "${strict[@]}" --nosignature ./*.rpm
+    gpg --homedir ../gpg --batch --quiet --passphrase '' --quick-generate-key test@example.org rsa2048 sign
+    key=$(gpg --homedir ../gpg --armor --export-secret-keys)
+    RPM_SIGNING_KEY=$key "$repository/.ci/sign" .
+    sha256sum --check SHA256SUMS
+    ! "${strict[@]}" ./*.rpm || fail "the package is accepted without the key"
+    rpmkeys --dbpath "$scratch/db" --import RPM-GPG-KEY-retcd
+    "${strict[@]}" ./*.rpm
+}
+
 rpm_update() {
     new_machine
     start_rpm_stand_in retcd "${last_release%-*}" "${last_release#*-}" ''
