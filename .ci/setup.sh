@@ -110,6 +110,8 @@ step_tools() {
     cargo --version
     local missing=()
     installed age || missing+=(age)
+    installed gpg-agent || missing+=(gpg gpg-agent)
+    installed git || missing+=(git)
     installed rsync || missing+=(rsync)
     installed zstd || missing+=(zstd)
     installed cc || missing+=(gcc libc6-dev)

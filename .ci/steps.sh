@@ -8,7 +8,7 @@ step_format() {
 
 step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
-    shellcheck --external-sources --check-sourced .ci/{run,long,shipped,container,packages,push,self-test} tests/{benchmarks,embedding}/run \
+    shellcheck --external-sources --check-sourced .ci/{run,long,shipped,container,packages,push,sign,self-test} tests/{benchmarks,embedding}/run \
         tests/upgrade/{build,run} tests/conformance/prepare crates/testing/testkit/tests/fixtures/released/{add,interface} \
         tests/kubernetes/{cluster,add-volumes,scripts/*,kubeadm/{run,node}} tests/manual/*.sh tests/arm64/emulate tests/installations/run
     .ci/self-test
@@ -18,8 +18,8 @@ step_scripts() {
     local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page,book,arm64,mutants}/run) path
     typed+=(tests/manual tests/{manual,ansible}/run tests/kubernetes/image.py packaging/book/preprocess.py tests/benchmarks/occupancy)
     typed+=(tests/alerts/dashboard tests/{applications,tools,benchmarks/control-plane}/run)
-    "${ruff[@]}" tests/kubernetes/{run,*.py} tests/{ansible,applications,benchmarks/control-plane} "${typed[@]}"
-    "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py tests/installations/runtime
+    "${ruff[@]}" tests/kubernetes/{run,*.py} tests/ansible/*.py tests/{applications,benchmarks/control-plane} "${typed[@]}"
+    "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py tests/installations/runtime tests/ansible/refusals
     conda_install mypy mypy
     # One at a time, because the scripts have the same name.
     for path in "${typed[@]}"; do
@@ -43,6 +43,12 @@ step_collection() {
         --cache-dir "$scratch/mypy" --explicit-package-bases "$copy/plugins" tests/manual/inventory
     cd "$copy"
     PATH="$tools/bin:$PATH" ANSIBLE_HOME="$scratch/ansible" ANSIBLE_COLLECTIONS_PATH="$scratch/collection" ansible-lint </dev/null 2>&1 | cat
+}
+
+# The collection's refusals, without machines. It uses the Ansible of `collection`.
+step_refusals() {
+    cd tests/ansible
+    PATH="$bin:$PATH" "$CARGO_TARGET_DIR/ansible-lint/bin/python" -B -m refusals
 }
 
 step_dependencies() {

@@ -90,7 +90,7 @@ class Admin:
         script = """for path in ~/{pki,backup.key,retcd-setup-unfinished} /etc/{etcd,passwd,systemd/system} /var/lib/dpkg/status; do
             [ ! -e $path ] || find $path -type f -printf "$HOSTNAME:%p %C@\\n"
         done"""
-        return {line for machine in self.network.values() for line in machine.run(script).splitlines()}
+        return {line for machine in self.network.values() if machine.is_on for line in machine.run(script).splitlines()}
 
     @contextmanager
     def changing_nothing(self) -> Iterator[None]:

@@ -11,6 +11,7 @@ from admin import Admin, require
 from manual import cluster, pages, retry, write
 from manual.jobs import report
 from manual.pages import MEMBERS
+from other_installations import INSTALLATIONS
 
 QUOTA = 4 << 30
 S3_ENDPOINT = "http://127.0.0.1:8333"
@@ -42,12 +43,72 @@ def grow(admin: Admin) -> None:
         admin.play("apply")
         admin.check_voters(MEMBERS + added)
         admin.etcdctl("move-leader etcd-4")
+        admin.play(f"remove_member -e retcd_remove={','.join(added)}")
         for name in added:
-            admin.play(f"remove_member -e retcd_remove={name}")
             admin.set_host(name, None)
         admin.play("apply")
         admin.check_voters(MEMBERS)
     cluster.wait_until_without_problems(admin.network)
+
+
+def new_name(admin: Admin) -> None:
+    admin.network["etcd-3"].run("systemctl stop etcd")
+    admin.network["etcd-3"].power_off()
+    admin.set_host("etcd-3", None)
+    add_hosts(admin, ["etcd-4"])
+    with admin.writing(), admin.restarting(0):
+        with admin.changing_nothing():
+            admin.play("apply", fails_with="-e retcd_remove=etcd-3")
+        admin.play("remove_member -e retcd_remove=etcd-3")
+        admin.play("apply")
+    admin.check_voters(["etcd-1", "etcd-2", "etcd-4"])
+
+
+def occupied(admin: Admin) -> None:
+    """Each playbook meets each installation of etcd, running and stopped, on one machine of three."""
+    install_and_describe(admin, layer.DEB)
+    admin.run(f"tar -czf {layer.ARCHIVE} -T /dev/null")
+    machine = admin.network["etcd-2"]
+    playbooks = ["apply", f"apply -e retcd_package={layer.ARCHIVE}", "prepare", "restart"]
+    playbooks += ["remove_member -e retcd_remove=etcd-2", "rotate_ca -e retcd_ca_step=trust"]
+    # The files of the running etcd, of the system's logs and of the login change by themselves.
+    state = """pgrep -x etcd || true
+        find / -xdev \\( -name .ansible -o -path /var/log -o -name member \\) -prune -o -type f -cnewer /run/begun -print"""
+    for installation in INSTALLATIONS:
+        machine.run(installation.start)
+        retry(lambda: machine.run("/packages/bin/etcdctl put key kept"))
+        for script in ["", installation.stop]:
+            machine.run(f"{script}\ntouch /run/begun")
+            before = machine.run(state)
+            with admin.changing_nothing():
+                for playbook in playbooks:
+                    admin.play(playbook, fails_with=installation.page)
+            require(machine.run(state) == before, f"the machine has changed:\n{machine.run(state)}")
+        admin.network.close_ssh_connections()
+        machine.replace()
+
+
+def site(admin: Admin) -> None:
+    """The playbook is part of a team's other automation, on hardened machines."""
+    install_and_describe(admin, layer.DEB)
+    admin.run("mkdir inventory; git init -q; echo '[defaults]\ninterpreter_python = /opt/python' >ansible.cfg")
+    for name in MEMBERS:
+        admin.network[name].run("""printf '#!/bin/sh\\ntouch /run/chosen; umask 077; exec python3 "$@"' | install /dev/stdin /opt/python""")
+    admin.run("cp etcd.yml inventory; ansible-playbook -i inventory retcd.cluster.apply | grep 'retcd_secrets_dir: .secrets'")
+    admin.network["etcd-3"].run("mount -t tmpfs own /mnt/backups")
+    with admin.changing_nothing():
+        admin.play("apply", fails_with="etcd-3 cannot see a file")
+        admin.network["etcd-3"].run("umount /mnt/backups")
+        admin.set_host("etcd-3", {"retcd_address": "alias-of-ssh"})
+        admin.play("apply", fails_with="cannot resolve alias-of-ssh")
+    admin.set_host("etcd-3", {"retcd_address": None})
+
+    variables = {"top": "/data", "retcd_secrets_dir": ".secrets", "retcd_settings": {"data-dir": "{{ top }}/{{ inventory_hostname }}/etcd"}}
+    write(admin.network["admin"].root / "root/site.yml", json.dumps([{"import_playbook": "retcd.cluster.apply", "vars": variables}]))
+    admin.run("ansible-playbook -i inventory site.yml; ansible -i inventory all --list-hosts | grep 'hosts (3)'")
+    admin.run("git add -A inventory; ! git grep --cached -E 'PRIVATE KEY|AGE-SECRET-KEY'")
+    for name in MEMBERS:
+        admin.network[name].run(f"test -e /run/chosen -a -d /data/{name}/etcd/member")
 
 
 def certificates(admin: Admin) -> None:
@@ -223,8 +284,7 @@ def conventions(admin: Admin) -> None:
         ansible-galaxy collection install retcd-cluster-*.tar.gz""")
     report(admin.run("ansible-playbook --version").splitlines()[0])
     for name in MEMBERS:
-        admin.network[name].run("""mv .ssh ~reader; chown -R reader: ~reader; usermod --password '*' reader
-            echo 'reader ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/reader""")
+        admin.network[name].run("rm -r .ssh")
     start_s3(admin)
     admin.set_host("db.example.org", {"ansible_host": "10.4.7.121"})
     admin.set_host("10.4.7.122", {"retcd_name": "second"})
@@ -337,4 +397,7 @@ CASES = [
     Case(rpm, "empty"),
     Case(outdated, members=4),
     Case(wrong_input),
+    Case(occupied, "empty"),
+    Case(site, "empty"),
+    Case(new_name, members=4),
 ]

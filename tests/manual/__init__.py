@@ -16,7 +16,7 @@ TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
 TIMEOUT_SECONDS = 90
 # A playbook needs up to a minute of CPU time, and shares the CPUs with other clusters.
 PLAYBOOK_SECONDS = 900
-PLAYBOOK = re.compile(r"\b(ansible-playbook|apply)\b")
+PLAYBOOK = re.compile(r"\b(ansible-playbook|ansible etcd|apply)\b")
 
 T = TypeVar("T")
 

@@ -13,7 +13,7 @@ from . import HERE, ROOT, TARGET, Failure, call, write
 
 PROGRAMS = ["etcd", "etcdctl", "etcdutl"]
 # Installed only in the layer, so that this system gets no SSH server.
-DEBIAN_PACKAGES = ["openssh-server", "openssh-client", "golang-cfssl", "ansible-core", "sudo"]
+DEBIAN_PACKAGES = ["openssh-server", "openssh-client", "golang-cfssl", "ansible-core", "sudo", "git-crypt"]
 DOWNLOADS = TARGET / "manual-downloads"
 # The machines see only these directories of this system.
 INHERITED = {"bin", "etc", "lib", "lib64", "sbin", "usr", "var"}

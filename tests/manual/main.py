@@ -24,6 +24,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, help="shuffles the tasks; default: random, or the given order if pages are named")
     parser.add_argument("--only", choices=["follow", "paste"], help="only follow the pages, or only paste the tasks' blocks unedited")
     parser.add_argument("--long", choices=["skip", "only"], help="what to do with the pages that are marked `test long`")
+    parser.add_argument("--sudo", action="store_true", help="follow the production cluster's pages as a user with sudo, not as root")
     parser.add_argument("--jobs", type=int, default=6, help="the number of clusters at a time")
     parser.add_argument("--record", action="store_true", help="draw the pictures of sessions again")
     parser.add_argument("--boot", choices=["empty", "production", "plain"], help="only start the machines, to use them by hand")
@@ -79,7 +80,9 @@ def test(arguments: argparse.Namespace) -> bool:
     seed = random.randrange(10**6) if arguments.seed is None and not arguments.pages else arguments.seed
     if seed is not None:
         jobs.report(f"--seed {seed}")
-    planned = jobs.plan(Setups(create_host(arguments)), runnable, seed, [arguments.only] if arguments.only else ["follow", "paste"])
+    planned = jobs.plan(
+        Setups(create_host(arguments), arguments.sudo), runnable, seed, [arguments.only] if arguments.only else ["follow", "paste"]
+    )
     with ThreadPoolExecutor(arguments.jobs) as pool:
         results = list(pool.map(lambda job: job(), planned))
     jobs.report("all passed" if all(results) else "FAILED: see above")

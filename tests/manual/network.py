@@ -15,7 +15,8 @@ from .pages import MACHINES, MEMBERS
 class Network(dict[str, Machine]):
     def close_ssh_connections(self) -> None:
         """Ansible keeps them for a minute, and would hang on one to a machine that is gone. A reader is not that fast."""
-        self["admin"].run('shopt -s nullglob; for socket in .ansible/cp/*; do ssh -O exit -S "$socket" any || rm -f "$socket"; done')
+        self["admin"].run("""shopt -s nullglob
+            for socket in .ansible/cp/* ~reader/cp/*; do ssh -O exit -S "$socket" any || rm -f "$socket"; done""")
 
     def save(self, directory: Path) -> None:
         """Shuts the cluster down, and copies the disks and the backup store for `Host.boot`."""

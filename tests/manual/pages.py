@@ -21,7 +21,7 @@ ELEMENT = re.compile(
     r"^ *(?:<!-- test: (?P<option>[^\n]*?) -->\s*)?```(?P<language>[^\n]*)\n(?P<code>.*?)^ *```$|<!-- test(?P<comment>.*?)-->",
     re.MULTILINE | re.DOTALL,
 )
-OPTION = re.compile(r"|retry|background|(skip|kubernetes|packages|recorded as) .+")
+OPTION = re.compile(r"|retry|background|sudo|(skip|kubernetes|packages|recorded as) .+")
 VALUE = re.compile(r"^(?P<start>(?:\$ )? *(?P<name>[A-Z][A-Z0-9_]*)=)(?P<value>\S*) +#(?P<comment>.*)$", re.MULTILINE)
 
 

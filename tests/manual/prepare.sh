@@ -41,3 +41,7 @@ echo 0123456789abcdef0123456789abcdef >/etc/machine-id
 # machines.py mounts the names of the network here.
 : >/etc/hosts
 useradd --create-home --shell /bin/bash reader
+usermod --password '*' reader
+cp -r /root/.ssh ~reader
+chown -R reader: ~reader
+echo 'reader ALL=(ALL) NOPASSWD: ALL' >/etc/sudoers.d/reader

@@ -16,10 +16,23 @@ SERVER = re.compile(r"(^|\s)etcd(\s|$)")
 SERVER_IS_READY = "ready to serve client requests|ready to proxy client requests|started gRPC proxy"
 AS_ORDINARY_USER = "setpriv --reuid reader --regid reader --init-groups env --chdir=/home/reader HOME=/home/reader USER=reader".split()
 
+# The hidden blocks stay root's, so both have one home directory. They must not share an SSH connection.
+AS_USER_WITH_SUDO = (
+    "setpriv --reuid reader --regid reader --init-groups env USER=reader ANSIBLE_SSH_CONTROL_PATH_DIR=/home/reader/cp".split()
+)
+
+
+def add_sudo(text: str) -> str:
+    """Does what the manual tells a user with sudo."""
+    text = re.sub(r"(?m)^(apt|systemctl|systemd-run) ", r"sudo \1 ", text)
+    return re.sub(r"(?m)^( *rsync) ", r"\1 --rsync-path 'sudo rsync' ", text)
+
 
 class Reader:
-    def __init__(self, network: Network, known: certificates.Certificates) -> None:
+    def __init__(self, network: Network, known: certificates.Certificates, has_sudo: bool = False) -> None:
+        """With `has_sudo`, the reader is not root on the admin machine, and logs in to the members as that user."""
         self._network = network
+        self._has_sudo = has_sudo
         self._certificates = known
         # Shells stay open until the end of the page, for their background jobs.
         self._shells = ExitStack()
@@ -39,7 +52,7 @@ class Reader:
             for block in page.blocks:
                 if block.kind == "prepare":
                     self._prepare(block)
-                elif block.runs_here:
+                elif block.runs_here and (self._has_sudo or block.option != "sudo"):
                     self._follow_block(block)
 
     def _prepare(self, block: Block) -> None:
@@ -71,8 +84,14 @@ class Reader:
         return self._shells.enter_context(closing(Shell(command, self._network["admin"].root / "root/backup.key")))
 
     def _run(self, block: Block, machine: Machine) -> None:
-        shell = self._only_shell or self._open(machine.command("bash"))
         text = block.text if block.kind == "hidden" else pages.fill_in(block.text, machine.values())
+        # Without CAP_AUDIT_WRITE, sshd gives no terminal. The playbooks ask for none.
+        text = text.replace("ansible etcd", "ANSIBLE_SSH_USETTY=false ansible etcd")
+        user = []
+        if self._has_sudo and block.is_visible and machine.name == "admin":
+            machine.run("find /root -path /root/.ssh -prune -o -exec chown -h reader: {} +")
+            user, text = AS_USER_WITH_SUDO, add_sudo(text)
+        shell = self._only_shell or self._open(machine.command(*user, "bash"))
         shell.run("set +e" if block.kind == "console" else "set -e")
         if block.kind == "console":
             for command, expected in pages.steps_of(text):

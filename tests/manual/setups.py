@@ -15,7 +15,8 @@ from .reader import Reader
 class Setups:
     """Follows the production page once. Each production cluster starts from a copy of the disks that it leaves."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, has_sudo: bool = False) -> None:
+        self._has_sudo = has_sudo
         self._host = host
         self._disks = host.directory / "production"
         self._certificates = Certificates()
@@ -29,7 +30,7 @@ class Setups:
             self.build_production()
             with self._host.boot(names, self._disks) as network:
                 cluster.wait_until_without_problems(network)
-                yield network, Reader(network, copy.deepcopy(self._certificates))
+                yield network, Reader(network, copy.deepcopy(self._certificates), self._has_sudo)
         else:
             with self._host.boot(["admin"] if setup == "single" else names) as network:
                 reader = Reader(network, Certificates())
@@ -50,5 +51,5 @@ class Setups:
 
     def _follow_and_save(self) -> None:
         with self._host.boot(["admin", *MEMBERS]) as network:
-            Reader(network, self._certificates).follow(pages.load(pages.PRODUCTION))
+            Reader(network, self._certificates, self._has_sudo).follow(pages.load(pages.PRODUCTION))
             network.save(self._disks)

@@ -13,7 +13,11 @@ collection() {
         ansible-galaxy collection install /packages/retcd-cluster-*.tar.gz
         ansible-galaxy collection verify --offline retcd.cluster
         ansible-playbook -i etcd, --syntax-check retcd.cluster.apply
-        ansible-doc -t role retcd.cluster.retcd | grep retcd_package' </dev/null 2>&1 | cat
+        ansible-doc -t role retcd.cluster.retcd | grep retcd_package
+        ansible-doc --list retcd.cluster 2>&1 | tee /tmp/modules
+        ! grep -E "WARNING|UNDOCUMENTED" /tmp/modules || exit 1
+        ansible-doc $(cut -d " " -f 1 /tmp/modules) >/dev/null
+        ansible-doc -t lookup retcd.cluster.configured >/dev/null' </dev/null 2>&1 | cat
     [ -z "$(find "$root$installed" -type l)" ] || fail "the collection has a symbolic link"
     diff -r --exclude={'.*',__pycache__,galaxy.yml,LICENSE,FILES.json,MANIFEST.json} "$repository/packaging/ansible" "$root$installed"
 }

@@ -1,5 +1,5 @@
 ---
-# Removes the member retcd_remove for good, and revokes its certificates.
+# Removes the members in retcd_remove for good, and revokes their certificates.
 - name: Check that there are members
   ansible.builtin.import_playbook: check_group.yml
 

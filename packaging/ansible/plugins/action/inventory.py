@@ -2,28 +2,26 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from ansible import constants
 
 from ..module_utils.machine import Result
-from ..plugin_utils import inventory, lock, settings
+from ..plugin_utils import lock, review, settings
 from ..plugin_utils.action import Action
-from ..plugin_utils.secrets import Secrets, entries
+from ..plugin_utils.secrets import Secrets
 
 
 class ActionModule(Action):
     def act(self, task_vars: Result) -> Result:
-        hosts = inventory.load(task_vars)
+        hosts = self.hosts(task_vars)
         secrets = Secrets(hosts[0].options)
         if not self._task.check_mode:
             lock.acquire(secrets.pki)
-        cluster = {"initial-cluster": entries(hosts)}
-        # Like etcd, a member warns about its own defaults. The inventory is not the cause of those.
-        usual = settings.build(replace(hosts[0], settings={}), secrets, cluster).warnings
+        # Other playbooks may use the inventory of ansible.cfg.
+        sources = [*task_vars["ansible_inventory_sources"], *constants.config.get_config_value("DEFAULT_HOST_LIST")]
+        for warning in [*review.check_place(secrets, sources), *review.check_hosts(hosts, secrets), *secrets.check()]:
+            self.warn(warning)
         rows = []
         for host in hosts:
-            wanted = settings.build(host, secrets, cluster)
-            for warning in sorted(set(wanted.warnings) - set(usual)):
-                self.warn(warning)
-            flags = wanted.flags
-            rows.append({"host": host.host, "address": host.address, "data_dir": flags["data-dir"], "backup_url": flags["backup-url"]})
+            data_dir = host.settings.get("data-dir", settings.DATA_DIR)
+            rows.append({"host": host.host, "address": host.address, "data_dir": data_dir, "backup_url": host.options["backup_url"]})
         return {"changed": False, "hosts": rows}

@@ -5,14 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from ..module_utils.machine import Result
-from ..plugin_utils import inventory
 from ..plugin_utils.action import Action
 from ..plugin_utils.secrets import Secrets
 
 
 class ActionModule(Action):
     def act(self, task_vars: Result) -> Result:
-        secrets = Secrets(inventory.load(task_vars)[0].options)
+        secrets = Secrets(self.hosts(task_vars)[0].options)
         plan = task_vars["__retcd_plan"]
         if self._task.args.get("is_set_up"):
             if not self._task.check_mode:
@@ -32,8 +31,10 @@ class ActionModule(Action):
             secrets.etcdutl(*command)
         secrets.record_trust()
         if commands:
-            secrets.inventory_record.write_text(str(task_vars.get("inventory_file", "")))
+            secrets.record_inventory(str(task_vars.get("inventory_file", "")))
             self.warn(f"Keep a private, current copy of {secrets.pki} and {secrets.key} on another machine.")
+            for warning in secrets.check():
+                self.warn(warning)
         changed = {path.parent for path, content in client_certificates(secrets).items() if before.get(path) != content}
         for folder in sorted(changed - {secrets.pki / "clients/root"}):
             self.warn(f"{folder} has new certificates. Copy it to its application.")

@@ -1,7 +1,4 @@
-"""Calls the modules whose arguments have secrets, so that those never become variables or arguments of a task.
-
-kind is `certificates` or `settings` for the module files, or `store` for the module of that name.
-"""
+"""Calls the modules whose arguments have secrets, so that those never become variables or arguments of a task."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ from ..plugin_utils.survey import Machine, Survey
 
 class ActionModule(Action):
     def act(self, task_vars: Result) -> Result:
-        survey = Survey(task_vars)
+        survey = Survey(self.hosts(task_vars), task_vars)
         machine = survey.machine(task_vars["inventory_hostname"])
         plan = task_vars["__retcd_plan"]
         kind = self._task.args["kind"]

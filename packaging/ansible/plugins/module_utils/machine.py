@@ -26,8 +26,10 @@ PACKAGE_RECORD = ETC / "package.json"
 DIGEST = "RETCD_SETTINGS_DIGEST"
 NO_QUORUM = (
     "The machines are prepared, but the cluster has no quorum. The playbook then starts no member, because one may have data from before "
-    "a recovery. Run `etcdctl doctor` on a member, start the right ones (docs/outage.md), and run the playbook again."
+    "a recovery. Run `etcdctl doctor` on a member, start the right ones, and run the playbook again."
 )
+# The names of the files by which the machines prove that they share the backup directory.
+PROBE_PREFIX = ".retcd-probe-"
 
 T = TypeVar("T")
 Result = dict[str, Any]
@@ -39,6 +41,8 @@ class Refusal(Exception):
 
 def run_module(arguments: Mapping[str, Any], work: Callable[[AnsibleModule], Result]) -> None:
     module = AnsibleModule(arguments, supports_check_mode=True)
+    # With a stricter one, the member could not enter the parents of a new data directory.
+    os.umask(0o022)
     try:
         result = work(module)
     except (Refusal, OSError) as error:
@@ -51,8 +55,29 @@ def run(*command: str | Path, variables: Mapping[str, str] | None = None, check:
     environment = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C", **(variables or {})}
     result = subprocess.run(command, env=environment, cwd="/", stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace")
     if check and result.returncode != 0:
-        raise Refusal(f"{Path(command[0]).name}: {(result.stderr or result.stdout).strip()}")
+        raise Refusal(f"{Path(command[0]).name}: {as_sentences((result.stderr or result.stdout).splitlines())}")
     return result.stdout
+
+
+def as_sentences(lines: Sequence[str]) -> str:
+    """Joins the lines of a program's output, each only once. Ansible prints a message as JSON, where line ends and quotes are escaped."""
+    sentences: dict[str, None] = {}
+    for line in lines:
+        text = " ".join(plain_text(line).replace('"', "'").split()).removeprefix("Error: ")[:600]
+        if text:
+            sentences[text if text.endswith((".", "?", ":")) else f"{text}."] = None
+    return " ".join(sentences)
+
+
+def plain_text(line: str) -> str:
+    """Returns the message and the cause of a log line in JSON, or any other line as it is."""
+    try:
+        record = json.loads(line)
+    except ValueError:
+        return line
+    if not isinstance(record, dict) or "msg" not in record:
+        return line
+    return ": ".join(str(record[field]) for field in ["msg", "error", "reason"] if record.get(field))
 
 
 def retry(seconds: float, attempt: Callable[[], T]) -> T:
@@ -117,7 +142,7 @@ def own_settings() -> dict[str, str]:
 
 
 def service() -> dict[str, str]:
-    names = "ActiveState,MainPID,UnitFileState,ExecStart,Job,NRestarts"
+    names = "ActiveState,MainPID,UnitFileState,ExecStart,Job,NRestarts,FragmentPath"
     return parse_variables(run("systemctl", "show", "--property", names, "etcd.service"))
 
 

@@ -1,9 +1,5 @@
 #!/usr/bin/python
-"""Turns on authentication, and gives each application a user, and a role with exactly its prefixes.
-
-The role gets its permissions last. So a role that has some, but has lost its user, is an application that somebody has locked out, and
-that stays so. Other users and roles are left alone.
-"""
+"""Users and roles. A role gets its permissions last, so one that has some but no user is not from an interrupted run."""
 
 from __future__ import annotations
 
@@ -13,6 +9,18 @@ import os
 from ansible.module_utils.basic import AnsibleModule
 
 from ..module_utils.machine import Etcdctl, Result, run_module
+
+DOCUMENTATION = """
+module: access
+short_description: Turn on authentication, and give the applications access
+description:
+  - Each application gets a user, and a role with exactly its prefixes. Other users and roles are left alone.
+  - If a role has permissions but has lost its user, somebody has locked that application out, and it stays so.
+options:
+  enable: {type: bool, default: false, description: Turns on authentication.}
+  applications: {type: list, elements: dict, default: [], description: As in C(retcd_applications).}
+author: The retcd authors
+"""
 
 Command = list[str]
 PERMISSION_TYPES = ["read", "write", "readwrite"]

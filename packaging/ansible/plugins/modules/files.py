@@ -1,8 +1,5 @@
 #!/usr/bin/python
-"""Writes files that only root and the member can read. One call for all of them is many times faster than the module copy.
-
-With `reload`, the member reads its runtime file again. If it refuses, the old files come back, because it would not start with the new.
-"""
+"""A member's files. One call for all of them is many times faster than the module copy."""
 
 from __future__ import annotations
 
@@ -15,6 +12,18 @@ from ansible.module_utils.basic import AnsibleModule
 
 from ..module_utils import machine
 from ..module_utils.machine import CONF, RUNTIME, Refusal, Result
+
+DOCUMENTATION = """
+module: files
+short_description: Write files that only root and the member can read
+description:
+  - M(retcd.cluster.send) calls it, so that no secret is an argument of a task.
+options:
+  files: {type: dict, required: true, description: The content of each path in base64.}
+  data_dirs: {type: list, elements: str, default: [], description: Directories to create for the member.}
+  reload: {type: bool, default: false, description: Reloads the runtime file. The old files come back if the member refuses it.}
+author: The retcd authors
+"""
 
 
 def write_files(module: AnsibleModule) -> Result:
@@ -33,6 +42,10 @@ def write_files(module: AnsibleModule) -> Result:
     for name in module.params["data_dirs"]:
         Path(name).mkdir(0o700, parents=True, exist_ok=True)
         shutil.chown(name, "etcd", "etcd")
+        try:
+            machine.run("runuser", "-u", "etcd", "--", "test", "-w", name)
+        except Refusal:
+            raise Refusal(f"The user etcd cannot write to {name}. Let it enter the directories above that.") from None
     for path in old:
         machine.write(path, new[path])
     if module.params["reload"] and RUNTIME in old:

@@ -16,6 +16,18 @@ from ansible.module_utils.basic import AnsibleModule
 from ..module_utils import machine
 from ..module_utils.machine import Refusal, Result, run
 
+DOCUMENTATION = """
+module: install
+short_description: Install the deb, the rpm or the archive
+description:
+  - It also creates the user and the group C(etcd), and deletes the uploaded file.
+options:
+  path: {type: str, required: true, description: The uploaded file.}
+  unit: {type: str, required: true, description: The systemd unit for the archive.}
+  backup_url: {type: str, required: true, description: The backup store. A new user gets the IDs of its directory.}
+author: The retcd authors
+"""
+
 # The members share a backup directory through the group etcd, so it has this ID on all of them.
 GID = 2379
 PROGRAMS = ["etcdutl", "etcdctl", "etcd"]
@@ -30,8 +42,7 @@ def install(module: AnsibleModule) -> Result:
         if path.suffix == ".deb":
             install_deb(path)
         elif path.suffix == ".rpm":
-            check_name(path, run("rpm", "--query", "--package", "--queryformat=%{NAME}", path))
-            run("rpm", "--upgrade", "--oldpackage", "--replacepkgs", path)
+            install_rpm(path)
         else:
             install_archive(path, module.params["unit"])
         record = {"sha256": hashlib.sha256(path.read_bytes()).hexdigest(), "binary": machine.binary_state()}
@@ -58,7 +69,7 @@ def create_user(store: Path) -> None:
 
 def check_name(path: Path, name: str) -> None:
     if name != "retcd":
-        raise Refusal(f"{path.name} is the package {name}, not retcd")
+        raise Refusal(f"{path.name} is the package {name}, not retcd.")
 
 
 def install_deb(path: Path) -> None:
@@ -74,6 +85,17 @@ def install_deb(path: Path) -> None:
         time.sleep(2)
 
 
+def install_rpm(path: Path) -> None:
+    """A machine that demands signatures keeps that rule."""
+    check_name(path, run("rpm", "--query", "--package", "--nosignature", "--queryformat=%{NAME}", path))
+    try:
+        run("rpm", "--upgrade", "--oldpackage", "--replacepkgs", path)
+    except Refusal as refusal:
+        if "does not verify" not in str(refusal):
+            raise
+        raise Refusal(f"{refusal} Import the key of a signed rpm with `rpm --import`, or use the tar.gz as retcd_package.") from None
+
+
 def install_archive(path: Path, unit: str) -> None:
     """Replaces no binary until all three are known to run here."""
     staged = {name: Path(f"/usr/local/bin/.{name}.new") for name in PROGRAMS}
@@ -83,18 +105,18 @@ def install_archive(path: Path, unit: str) -> None:
             for name, target in staged.items():
                 source = archive.extractfile(entries[name]) if name in entries else None
                 if source is None:
-                    raise Refusal(f"{path.name} has no {name}")
+                    raise Refusal(f"{path.name} has no {name}.")
                 with target.open("wb") as file:
                     shutil.copyfileobj(source, file)
                     file.flush()
                     os.fsync(file.fileno())
                 target.chmod(0o755)
         if "retcd" not in run(staged["etcd"], "--version"):
-            raise Refusal(f"{path.name} is not an archive of retcd")
+            raise Refusal(f"{path.name} is not an archive of retcd.")
         for name, target in staged.items():
             target.replace(target.with_name(name))
     except (tarfile.TarError, EOFError) as error:
-        raise Refusal(f"{path.name} is damaged: {error}") from None
+        raise Refusal(f"{path.name} is damaged. {machine.as_sentences(str(error).splitlines())}") from None
     finally:
         for target in staged.values():
             target.unlink(missing_ok=True)

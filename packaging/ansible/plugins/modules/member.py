@@ -1,13 +1,5 @@
 #!/usr/bin/python
-"""Brings this machine's member into a state, or checks that it is in one.
-
-enabled, disabled   it starts at boot; it is stopped and does not
-bootstrapped        it is a new cluster of one
-in_quorum           its cluster has a quorum. This only waits
-serving             it is enabled, serves, and is not the process `replaces_pid`
-spare               the others keep a quorum without it. This changes nothing
-backed_up           it has taken a backup, and read it back
-"""
+"""The service of this machine's member."""
 
 from __future__ import annotations
 
@@ -18,6 +10,28 @@ from ansible.module_utils.basic import AnsibleModule
 
 from ..module_utils import machine
 from ..module_utils.machine import Etcdctl, Refusal, Result, retry, run
+
+DOCUMENTATION = """
+module: member
+short_description: Bring this machine's member into a state, or check that it is in one
+description:
+  - C(enabled) starts it at boot. C(disabled) stops it, and does not start it at boot.
+  - C(bootstrapped) starts it as a new cluster of one.
+  - C(in_quorum) waits until its cluster has a quorum.
+  - C(serving) enables and starts it, and waits until it serves.
+  - C(spare) checks that the others keep a quorum without it.
+  - C(backed_up) takes a backup, and reads it back.
+options:
+  state:
+    type: str
+    required: true
+    choices: [enabled, disabled, bootstrapped, in_quorum, serving, spare, backed_up]
+    description: See above.
+  endpoints: {type: list, elements: str, default: [], description: The members that C(spare) asks.}
+  replaces_pid: {type: int, default: 0, description: C(serving) restarts the member if it is this process.}
+  timeout: {type: int, default: 600, description: The seconds to wait.}
+author: The retcd authors
+"""
 
 # In /run, so that no later boot can create another cluster.
 BOOTSTRAP_DROP_IN = Path("/run/systemd/system/etcd.service.d/retcd-bootstrap.conf")
@@ -105,8 +119,8 @@ def wait_until_serving(timeout: int, quorum_timeout: int) -> None:
 
 def with_log(message: str) -> str:
     lines = run("journalctl", "--unit=etcd", "--lines=200", "--output=cat", check=False).splitlines()
-    notable = [line[:600] for line in lines if '"level":"info"' not in line]
-    return "\n".join([f"{message} Its log ends with:", *notable[-8:]])
+    notable = [line for line in lines if '"level":"info"' not in line]
+    return f"{message} Its log ends with: {machine.as_sentences(notable[-8:])}"
 
 
 def bootstrap(timeout: int) -> None:

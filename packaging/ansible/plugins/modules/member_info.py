@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import hashlib
+import ipaddress
 import json
 import os
 import socket
@@ -12,8 +13,21 @@ from pathlib import Path
 
 from ansible.module_utils.basic import AnsibleModule
 
-from ..module_utils import machine
+from ..module_utils import machine, other_etcd
 from ..module_utils.machine import CONF, CREDENTIALS, DIGEST, PKI, RUNTIME, Etcdctl, Refusal, Result, hide_secrets, read
+
+DOCUMENTATION = """
+module: member_info
+short_description: Describe a machine, its member, and any other etcd on it
+description:
+  - It changes nothing.
+options:
+  address: {type: str, required: true, description: The member's address.}
+  data_dir: {type: str, required: true, description: The data directory that the inventory asks for.}
+  backup_url: {type: str, required: true, description: The backup store.}
+  peers: {type: list, elements: str, required: true, description: The addresses of all members.}
+author: The retcd authors
+"""
 
 
 def inspect(module: AnsibleModule) -> Result:
@@ -22,14 +36,17 @@ def inspect(module: AnsibleModule) -> Result:
     settings = machine.own_settings()
     defaults = machine.parse_variables(read(Path("/etc/default/etcd")).decode(errors="replace"))
     data_dirs = {module.params["data_dir"], (defaults | settings).get("ETCD_DATA_DIR", "/var/lib/etcd/default")}
-    has_data = any(os.path.exists(f"{path}/member/snap/db") for path in data_dirs)
+    with_data = [path for path in data_dirs if os.path.exists(f"{path}/member/snap/db")]
+    has_data = bool(with_data)
     record = json.loads(read(machine.PACKAGE_RECORD) or "{}")
     url = module.params["backup_url"]
     info = {
         "identity": read(Path("/proc/sys/kernel/random/boot_id")).decode().strip() + os.readlink("/proc/self/ns/net"),
         "address_error": check_address(module.params["address"], is_expected_free=pid == 0 and not settings),
         "has_store": url.startswith("s3://") or (os.path.isdir(url) and is_mounted(Path(url))),
-        "has_store_on_root": os.path.isdir(url) and os.stat(url).st_dev == os.stat("/").st_dev,
+        "unknown_names": [name for name in module.params["peers"] if name != module.params["address"] and not is_known(name)],
+        "other_etcd": other_etcd.find(service),
+        "data_dirs": sorted(os.path.realpath(path) for path in with_data),
         "has_data_volume": is_mounted(Path(module.params["data_dir"])),
         "package_formats": [ending for ending, name in [(".deb", "dpkg"), (".rpm", "rpm")] if module.get_bin_path(name)] + [".gz"],
         "has_data": has_data,
@@ -70,6 +87,14 @@ def check_address(address: str, is_expected_free: bool) -> str:
     return ""
 
 
+def is_known(name: str) -> bool:
+    """Whether this machine resolves the name of another one."""
+    try:
+        return any(not ipaddress.ip_address(row[4][0]).is_loopback for row in socket.getaddrinfo(name, 0))
+    except (OSError, UnicodeError):
+        return False
+
+
 def running_digest(pid: int) -> str:
     """Returns nothing if there is no process, or if its binary has been replaced."""
     try:
@@ -99,6 +124,7 @@ def ask_member() -> Result:
                     "name": row.get("name", ""),
                     "peer_urls": row["peerURLs"],
                     "client_urls": row.get("clientURLs", []),
+                    "is_learner": bool(row.get("isLearner")),
                     "is_serving": not serving.isdisjoint(row.get("clientURLs", [])),
                 }
                 for row in members
@@ -111,4 +137,5 @@ def ask_member() -> Result:
 
 
 if __name__ == "__main__":
-    machine.run_module({name: {"type": "str", "required": True} for name in ["address", "data_dir", "backup_url"]}, inspect)
+    TEXTS = {name: {"type": "str", "required": True} for name in ["address", "data_dir", "backup_url"]}
+    machine.run_module({**TEXTS, "peers": {"type": "list", "elements": "str", "required": True}}, inspect)

@@ -1,11 +1,23 @@
 #!/usr/bin/python
-"""Gives the member `id` a new `peer_url`, or removes it if there is none. The cluster refuses a removal that would cost its quorum."""
+"""The cluster's list of members."""
 
 from __future__ import annotations
 
 from ansible.module_utils.basic import AnsibleModule
 
 from ..module_utils.machine import Etcdctl, Result, retry, run_module
+
+DOCUMENTATION = """
+module: membership
+short_description: Give a member a new peer URL, or remove it
+description:
+  - The cluster refuses a removal that would cost its quorum.
+options:
+  id: {type: str, required: true, description: The member's ID in hex.}
+  peer_url: {type: str, description: The new URL. Without one the member is removed.}
+  endpoints: {type: list, elements: str, required: true, description: The members to ask.}
+author: The retcd authors
+"""
 
 # The cluster accepts a change only when its members have been connected for five seconds.
 CHANGE_SECONDS = 30

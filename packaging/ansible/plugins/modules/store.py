@@ -1,9 +1,5 @@
 #!/usr/bin/python
-"""Checks that the member can use a backup store. An empty directory of root is given to the group etcd first.
-
-purpose is `bootstrap` (the store must have no backups), `change`, or `join`. For a join, a failure is only a warning: an outage of the
-store must not keep a member out of the cluster.
-"""
+"""The backup store. An outage of it must not keep a member out of the cluster, so for a join, a failure is only a warning."""
 
 from __future__ import annotations
 
@@ -14,7 +10,20 @@ from pathlib import Path
 
 from ansible.module_utils.basic import AnsibleModule
 
-from ..module_utils.machine import Refusal, Result, run, run_module, tool
+from ..module_utils.machine import PROBE_PREFIX, Refusal, Result, run, run_module, tool
+
+DOCUMENTATION = """
+module: store
+short_description: Check that the member can use a backup store
+description:
+  - An empty directory of root is given to the group C(etcd) first. M(retcd.cluster.send) calls this module.
+options:
+  url: {type: str, required: true, description: The store.}
+  flags: {type: list, elements: str, default: [], description: The S3 flags of etcdutl.}
+  variables: {type: str, required: true, description: The environment of etcdutl as JSON in base64.}
+  purpose: {type: str, required: true, choices: [bootstrap, change, join], description: C(bootstrap) needs a store without backups.}
+author: The retcd authors
+"""
 
 
 def check(module: AnsibleModule) -> Result:
@@ -49,7 +58,9 @@ def check(module: AnsibleModule) -> Result:
 def give_to_members(directory: Path) -> bool:
     found = directory.stat()
     try:
-        if (found.st_uid, found.st_gid) != (0, 0) or any(path.name != "lost+found" for path in directory.iterdir()):
+        if (found.st_uid, found.st_gid) != (0, 0) or any(
+            not path.name.startswith(("lost+found", PROBE_PREFIX)) for path in directory.iterdir()
+        ):
             return False
         # The mode comes first, because other machines go on as soon as they see the owner.
         directory.chmod(0o2770)

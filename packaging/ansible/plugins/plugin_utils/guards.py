@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 
-from ..module_utils.machine import DIGEST, PKI, RUNTIME, Refusal, read
-from .secrets import TRUST_FILES
-from .settings import DATA_DIR, FIXED, RESERVED, Settings
+import yaml
+
+from ..module_utils.machine import DIGEST, PKI, RUNTIME, Refusal
+from . import ownership
+from .secrets import TRUST_FILES, read_plain
+from .settings import DATA_DIR, RESERVED, Settings
 from .survey import Machine, Survey
 
 # The takeover of a member may change these without asking.
@@ -22,9 +24,11 @@ def check_cluster(survey: Survey) -> None:
         for other in survey.reached[:place]:
             if one.info["identity"] == other.info["identity"]:
                 raise Refusal(f"{other.host.host} and {one.host.host} are the same machine.")
+    for machine in survey.reached:
+        ownership.check(survey, machine)
     check_same_inventory(survey)
     for machine in survey.reached:
-        if is_reinstalled(survey, machine):
+        if ownership.is_reinstalled(survey, machine):
             continue
         name = machine.flags().get("name")
         if machine.has_data and name != machine.host.name:
@@ -40,19 +44,13 @@ def check_same_inventory(survey: Survey) -> None:
     secrets = survey.secrets
     if not secrets.state or any(machine.has_data for machine in survey.reached):
         return
-    first = read(secrets.inventory_record).decode().strip()
-    has_other_inventory = first != survey.inventory_file and os.path.isfile(first)
+    first = secrets.last_inventory()
+    has_other_inventory = os.path.isfile(first) and os.path.realpath(first) != os.path.realpath(survey.inventory_file)
     if has_other_inventory or set(secrets.members()).isdisjoint(machine.host.name for machine in survey.machines):
         raise Refusal(
             f"{secrets.pki} belongs to the cluster of {first or 'another inventory'}, with {', '.join(secrets.members())}. Give a second "
             "cluster its own retcd_secrets_dir. To replace lost machines, use that inventory and those names."
         )
-
-
-def is_reinstalled(survey: Survey, machine: Machine) -> bool:
-    """A known member's machine has a new system, and its old data volume."""
-    is_known = survey.secrets.members().get(machine.host.name) == [machine.host.peer_url]
-    return is_known and not machine.is_configured and not machine.info["pid"] and "name" not in machine.flags()
 
 
 def check_pki(survey: Survey, machine: Machine) -> None:
@@ -69,11 +67,9 @@ def check_pki(survey: Survey, machine: Machine) -> None:
             "retcd_secrets_dir, or see docs/tasks/lost-admin-machine.md."
         )
     trusted = re.findall(r"(?s)-----BEGIN.*?-----END CERTIFICATE-----", machine.info["client_ca"])
-    known = "".join(path.read_text() for path in pki.glob("ca/client-ca-*[0-9].pem"))
+    known = "".join(read_plain(path).decode(errors="replace") for path in pki.glob("ca/client-ca-*[0-9].pem"))
     if trusted and not any(certificate in known for certificate in trusted):
         raise Refusal(f"{machine.host.host} trusts none of the CAs in {pki}. That folder is outdated, or belongs to another cluster.")
-    if not trusted and machine.flags().get("cert-file") != FIXED["cert-file"]:
-        raise Refusal(f"{machine.host.host} has data, but no certificates of `etcdutl pki` in /etc/etcd/pki, so it cannot be taken over.")
     present = {machine.info["files"].get(str(PKI / name)) for name in TRUST_FILES} - {None}
     if present - survey.secrets.trust_history() and not survey.options["accept_pki"]:
         raise Refusal(
@@ -90,7 +86,7 @@ def check_change(survey: Survey, machine: Machine, wanted: Settings) -> None:
             raise Refusal("the volume of its data directory is in /etc/fstab, but is not mounted.")
         check_address(survey, machine)
         check_backup_key(survey, machine)
-        if machine.has_data and not is_reinstalled(survey, machine):
+        if machine.has_data and not ownership.is_reinstalled(survey, machine):
             check_member(survey, machine, wanted)
     except Refusal as refusal:
         raise Refusal(f"{machine.host.host}: {refusal}") from None
@@ -110,14 +106,50 @@ def check_address(survey: Survey, machine: Machine) -> None:
     # Behind NAT, the member listens on another address than it advertises.
     if machine.info["address_error"] and "listen-peer-urls" not in host.settings:
         raise Refusal(f"it cannot listen on {host.address}: {machine.info['address_error']}. Set retcd_address to its own address.")
+    # A name that only SSH knows would go into the certificates and the cluster's list of members. Running members have found each other.
+    for other in survey.reached:
+        for one, peer in [(machine, other), (other, machine)]:
+            if not machine.is_running and peer.host.address in one.info["unknown_names"]:
+                raise Refusal(
+                    f"{one.host.host} cannot resolve {peer.host.address}. Set retcd_address of {peer.host.host} to its IP address."
+                )
     listed = {other.host.name for other in survey.targets}
     for name, urls in survey.secrets.members().items():
         if name not in listed and host.peer_url in urls:
-            raise Refusal(f"{host.address} belongs to the member {name}. Keep that name, or first run retcd.cluster.remove_member.")
+            raise Refusal(f"{host.address} belongs to the member {name}. Keep that name, or first {how_to_remove([name])}.")
     row = survey.row(host)
     old = machine.flags().get("initial-advertise-peer-urls") if machine.is_running else ",".join(row.get("peer_urls", []))
     if old != host.peer_url and (machine.is_running or row.get("is_serving")):
         raise Refusal(f"{host.name} runs at {old}, not at {host.address}. Correct retcd_address, or stop the member to move it.")
+
+
+def how_to_remove(names: list[str]) -> str:
+    return f"run the playbook retcd.cluster.remove_member with -e retcd_remove={','.join(names)}"
+
+
+def check_joins(survey: Survey, order: list[Machine]) -> None:
+    """Refuses new members that would wait for ever, because of members that this run does not bring back.
+
+    The cluster adds a member only while its healthy voters are a quorum of the larger cluster. So three with one down accept none.
+    """
+    own_rows = [survey.row(machine.host) for machine in order]
+    absent = [row for row in survey.members if not row["is_serving"] and row not in own_rows]
+    joiners = [machine for machine in order if not machine.has_data]
+    voters = [row for row in survey.members if not row["is_learner"]]
+    count = len(voters)
+    healthy = count - sum(row in voters for row in [*absent, *(survey.row(machine.host) for machine in joiners)])
+    for machine in joiners:
+        # It removes its predecessor first.
+        count -= survey.row(machine.host) in voters
+        in_the_way = [row for row in survey.members if row["is_learner"] and row not in own_rows]
+        if len(in_the_way) < int(machine.host.settings.get("max-learners", 1)):
+            in_the_way = [row for row in absent if row in voters and healthy <= (count + 1) // 2]
+        if names := [survey.name_of(row) for row in in_the_way]:
+            raise Refusal(
+                f"{machine.host.name} cannot join while {' and '.join(names)} is down or is a learner. If that is gone for good, first "
+                f"{how_to_remove(names)}. Otherwise bring it back: docs/tasks/member-down.md."
+            )
+        count, healthy = count + 1, healthy + 1
 
 
 def check_member(survey: Survey, machine: Machine, wanted: Settings) -> None:
@@ -163,7 +195,8 @@ def check_takeover(machine: Machine, wanted: Settings) -> None:
             raise Refusal(f"it has {flag}={value}, which the playbook cannot keep. First change that on the member.")
         lost[flag] = value
     if lost:
-        raise Refusal(f"it has settings that the inventory lacks. Add them: retcd_settings: {json.dumps(lost)}")
+        text = yaml.safe_dump({str(flag): str(value) for flag, value in lost.items()}, default_flow_style=True, width=1 << 20).strip()
+        raise Refusal(f"it has settings that the inventory lacks. Add them: retcd_settings: {text}")
     given = {*wanted.variables, *(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] if wanted.credentials else [])}
     if others := [name for name in machine.info["settings"] if not name.startswith("ETCD_") and name not in given]:
         raise Refusal(f"its etcd.conf sets {', '.join(others)}. Add that to retcd_environment, or an access key as retcd_s3_access_key.")

@@ -15,11 +15,11 @@ from typing import Any
 import yaml
 from ansible.module_utils.common.arg_spec import ArgumentSpecValidator
 
-from ..module_utils.machine import Refusal, Result
+from ..module_utils.machine import Refusal, Result, as_sentences
 
 SPEC = yaml.safe_load((Path(__file__).parents[2] / "roles/retcd/meta/argument_specs.yml").read_text())["argument_specs"]["main"]["options"]
 # These describe the cluster, so all hosts must agree on them.
-SHARED = ["backup_url", "applications", "extra_hosts", "renew_days", "secrets_dir", "etcdutl", "bootstrap", "remove", "ca_step"]
+SHARED = "backup_url applications extra_hosts renew_days secrets_dir etcdutl bootstrap accept_pki remove ca_step".split()
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@:-]{0,56}")
 
 
@@ -33,6 +33,9 @@ class Host:
     package: Path
     settings: dict[str, str]
     options: Result
+    # The other variables that are named like a flag, and the lists and mappings without a value. Both may come from a lack of indentation.
+    dashed: list[str]
+    empty: list[str]
 
     def url(self, port: int) -> str:
         return f"https://[{self.address}]:{port}" if ":" in self.address else f"https://{self.address}:{port}"
@@ -49,11 +52,12 @@ class Host:
         return hashlib.sha256(self.package.read_bytes()).hexdigest()
 
 
-def load(task_vars: Mapping[str, Any]) -> list[Host]:
+def load(variables: Mapping[str, Mapping[str, Any]]) -> list[Host]:
+    """Takes the variables of each host."""
     hosts = []
-    for host in task_vars["groups"]["etcd"]:
+    for host in variables:
         try:
-            hosts.append(load_host(str(host), task_vars["hostvars"][host]))
+            hosts.append(load_host(host, variables[host]))
         except Refusal as refusal:
             raise Refusal(f"{host}: {refusal}") from None
     for place, one in enumerate(hosts):
@@ -75,12 +79,16 @@ def advertised_urls(host: Host) -> set[str]:
     return set(host.settings.get("advertise-client-urls", "").replace(",", " ").split())
 
 
+def is_own(variable: object) -> bool:
+    return str(variable).lower().startswith(("retcd_", "retcd-"))
+
+
 def load_host(host: str, variables: Mapping[str, Any]) -> Host:
     given = {}
     for key in variables:
         if key in SPEC:
             given[str(key)] = variables[key]
-        elif str(key).lower().startswith(("retcd_", "retcd-")):
+        elif is_own(key):
             nearest = "".join(f" Did you mean {name}?" for name in difflib.get_close_matches(key.lower(), SPEC, 1))
             raise Refusal(f"{key} is unknown.{nearest}")
     # This also decrypts the values from Ansible Vault.
@@ -91,7 +99,7 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
             raise Refusal(f"{key} uses a variable that is not defined.")
     checked = ArgumentSpecValidator(SPEC).validate({key: value for key, value in given.items() if value is not None})
     if checked.error_messages:
-        raise Refusal(" ".join(checked.error_messages))
+        raise Refusal(as_sentences(checked.error_messages))
     options = {key.removeprefix("retcd_"): value for key, value in checked.validated_parameters.items()}
 
     directory = Path(variables.get("inventory_dir") or ".").absolute()
@@ -113,7 +121,9 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
     address = checked_address(options["address"] or str(variables.get("ansible_host", host)))
     settings = {key: as_text(key, value) for key, value in (options["settings"] or {}).items()}
     settings |= {key: as_text(key, value) for key, value in (options["host_settings"] or {}).items()}
-    return Host(host, name, address, package, settings, options)
+    dashed = [str(key) for key in variables if re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)+", str(key))]
+    empty = [key for key, value in given.items() if value is None and SPEC[key]["type"] in ("dict", "list")]
+    return Host(host, name, address, package, settings, options, dashed, empty)
 
 
 def as_text(key: str, value: object) -> str:

@@ -6,6 +6,7 @@ The plan has no secret. Whether a member may stop is not part of it: the module 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from uuid import uuid4
 
 from ..module_utils.machine import CREDENTIALS, NO_QUORUM, Refusal, Result, hide_secrets
 from . import guards
@@ -39,6 +40,13 @@ class HostPlan:
 
 
 @dataclass
+class Removal:
+    # The host whose service stops, if the run reaches one; and the ID, if the cluster still lists the member.
+    host: str
+    id: str
+
+
+@dataclass
 class Plan:
     hosts: dict[str, HostPlan]
     has_quorum: bool
@@ -56,8 +64,10 @@ class Plan:
     awaited: list[str] = field(default_factory=list)
     # Why `apply` ends after it has prepared the machines.
     obstacle: str = ""
-    removed_host: str = ""
-    removed_id: str = ""
+    # If the hosts have to prove that they share the backup directory: the end of the name of a file there.
+    probe: str = ""
+    # In the order of their removal.
+    removals: list[Removal] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
 
@@ -67,8 +77,7 @@ def make(survey: Survey, goal: str) -> Plan:
             raise Refusal(f"The playbook retcd.cluster.{playbook} needs -e retcd_{option}=…, and no other playbook takes it.")
     guards.check_cluster(survey)
     hosts = {machine.host.host: describe(survey, machine) for machine in survey.machines}
-    # A member that is down or failing comes first: it may have stopped the last run, and the others need it for their restarts.
-    order = sorted(survey.targets, key=lambda machine: (hosts[machine.host.host].is_serving, bool(machine.info.get("is_leader"))))
+    order = sorted(survey.targets, key=lambda machine: turn(survey, machine))
     plan = Plan(
         hosts=hosts,
         has_quorum=bool(survey.members),
@@ -85,7 +94,18 @@ def make(survey: Survey, goal: str) -> Plan:
         plan.warnings += [f"{host} does not run, and is not started." for host in plan.order if not hosts[host].is_running]
     else:
         plan_cluster(survey, plan, may_start=goal == "apply")
+        if goal == "apply" and not plan.obstacle:
+            guards.check_joins(survey, order)
     return plan
+
+
+def turn(survey: Survey, machine: Machine) -> tuple[bool, ...]:
+    """A member that is down or failing comes first: it may have stopped the last run, and the others need it for their restarts.
+
+    Replacements follow, and then new members, because the cluster may accept none while one is down. The leader is last.
+    """
+    row = survey.row(machine.host)
+    return machine.is_running and bool(row.get("is_serving")), not machine.has_data, not row, bool(machine.info.get("is_leader"))
 
 
 def describe(survey: Survey, machine: Machine) -> HostPlan:
@@ -163,11 +183,10 @@ def plan_member(survey: Survey, plan: Plan, machine: Machine, wanted: Settings) 
     changed = [flag for flag in {*present, *wanted.flags} if present.get(flag) != wanted.flags.get(flag)]
     has_new_credentials = str(CREDENTIALS) in machine.lacks(wanted.files())
     own.has_new_store = plan.is_new or has_new_credentials or any(flag.startswith(("backup-url", "backup-s3-")) for flag in changed)
-    if own.has_new_store and (plan.is_new or machine.has_data):
-        # Only the machine that exports a share can have it on its root file system.
-        is_unshared = info["has_store_on_root"] and sum(other.info["has_store_on_root"] for other in survey.reached) > 1
-        if not info["has_store"] or is_unshared:
-            raise Refusal(f"{machine.host.host} has no directory {own.backup_url} that it shares with the others. Mount it there.")
+    if own.has_new_store and (plan.is_new or machine.has_data) and not own.backup_url.startswith("s3://"):
+        if lacking := [other.host.host for other in survey.reached if not other.info["has_store"]]:
+            raise Refusal(f"{lacking[0]} has no directory {own.backup_url} that it shares with the others. Mount it there.")
+        plan.probe = uuid4().hex
     plan.needs_backup |= machine.has_data and (own.has_new_store or "backup-recipient" in changed)
 
     row = survey.row(machine.host)
@@ -192,33 +211,41 @@ def find_obstacle(survey: Survey, plan: Plan) -> str:
         return (
             "The machines are prepared, but none that SSH reaches has the cluster's data. First check for machines that are off, and "
             "volumes that are not mounted. If the data is lost, run `etcdutl snapshot restore --in-place` on "
-            "one (docs/tasks/restore-cluster.md). For an empty cluster instead, add -e retcd_bootstrap=true."
+            "one: docs/tasks/restore-cluster.md. For an empty cluster instead, add -e retcd_bootstrap=true."
         )
-    return "" if plan.awaited else NO_QUORUM
+    return "" if plan.awaited else f"{NO_QUORUM} See docs/outage.md."
 
 
 def plan_removal(survey: Survey, plan: Plan) -> None:
+    """Members that are down go first, because the others may stop only while the rest has a quorum. The leader is last."""
     require_quorum(survey)
-    name = survey.options["remove"]
-    machine = next((machine for machine in survey.machines if name in (machine.host.host, machine.host.name)), None)
-    name = machine.host.name if machine else name
-    urls = survey.secrets.members().get(name)
-    row = next((row for row in survey.members if row["name"] == name or (not row["name"] and row["peer_urls"] == urls)), {})
-    if not row and not urls and not survey.secrets.is_revoked(name):
-        raise Refusal(f"There is no member {name}. The members are {', '.join(row['name'] for row in survey.members)}.")
-    if machine in survey.targets:
-        assert machine
-        plan.removed_host = machine.host.host
-        plan.order.remove(plan.removed_host)
-    elif row.get("is_serving"):
-        raise Refusal(f"{name} still runs, and the playbook cannot stop it. Put it into the inventory and --limit, or stop it yourself.")
-    if not all(other.is_selected for other in survey.machines if other != machine) or not plan.order:
+    by_name = {name: machine for machine in survey.machines for name in (machine.host.host, machine.host.name)}
+    names = {by_name[name].host.name if name in by_name else name for name in map(str.strip, survey.options["remove"])}
+    leaving = [machine for machine in survey.machines if machine.host.name in names]
+    rows = {survey.name_of(row): row for row in survey.members}
+    hosts = {machine.host.name: machine.host.host for machine in survey.targets}
+    for name in sorted(names):
+        if name not in rows and name not in survey.secrets.members() and not survey.secrets.is_revoked(name):
+            raise Refusal(f"There is no member {name}. The members are {', '.join(rows)}.")
+        if name not in hosts and rows.get(name, {}).get("is_serving"):
+            raise Refusal(
+                f"{name} still runs, and the playbook cannot stop it. Put it into the inventory and --limit, or stop it yourself."
+            )
+    staying = [host for host in plan.order if survey.machine(host) not in leaving]
+    if not staying or not all(machine.is_selected for machine in survey.machines if machine not in leaving):
         raise Refusal("All other members need the revocation list, so --limit must leave none of them out.")
-    if machine:
+    serving = {name for name, row in rows.items() if row["is_serving"]}
+    if len(names) > 1 and names & serving and len(serving - names) < 2:
+        raise Refusal("Fewer than two working members would be left. First add or bring back others.")
+
+    places = {survey.machine(host).host.name: place for place, host in enumerate(plan.order)}
+    for name in sorted(names, key=lambda name: (places.get(name, -1), name)):
+        plan.removals.append(Removal(hosts.get(name, ""), rows.get(name, {}).get("id", "")))
+    for machine in leaving:
         plan.hosts[machine.host.host].is_missed = False
-    plan.removed_id = row.get("id", "")
-    plan.endpoints = [url for url in plan.endpoints if url not in row.get("client_urls", [])]
-    plan.commands = [survey.secrets.command("revoke", name)] if urls else []
+    plan.order = staying
+    plan.endpoints = [url for name in sorted(serving - names) for url in rows[name]["client_urls"]]
+    plan.commands = [survey.secrets.command("revoke", name) for name in sorted(names) if name in survey.secrets.members()]
 
 
 def plan_rotation(survey: Survey, plan: Plan) -> None:

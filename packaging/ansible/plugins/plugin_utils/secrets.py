@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 import subprocess
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
-from ..module_utils.machine import PKI, Refusal, Result, read
+from ..module_utils.machine import PKI, Refusal, Result, as_sentences, read
 from .inventory import Host
 
 Command = list[str]
 
 # The files that decide whom a member admits.
 TRUST_FILES = ["client-ca.pem", "peer-ca.pem", "client.crl", "peer.crl"]
+# A file that has one of these is encrypted with that tool.
+ENCRYPTED = {b"\0GITCRYPT\0": "git-crypt", b"$ANSIBLE_VAULT;": "Ansible Vault", b'"ENC[AES256_GCM,': "SOPS"}
 
 
 class Secrets:
@@ -25,21 +28,43 @@ class Secrets:
         self.key = directory / "backup.key"
         # It exists from before the CAs until the first backup. Without it, `pki` belongs to a cluster that has had data.
         self.setup_marker = directory / "retcd-setup-unfinished"
-        # The path of the inventory that has changed them last.
-        self.inventory_record = directory / ".retcd-inventory"
+        self._inventory_record = directory / ".retcd-inventory"
         # It is inside `pki`, so that each copy has its own.
         self._history = self.pki / "ansible-history"
-        self.state: Result = json.loads(read(self.pki / "ca/state.json") or "{}")
+        try:
+            self.state: Result = json.loads(read_plain(self.pki / "ca/state.json") or "{}")
+        except ValueError:
+            raise Refusal(f"{self.pki / 'ca/state.json'} is damaged or encrypted. Put the newest intact copy of pki there.") from None
         self._holders: dict[str, Result] = self.state.get("holders", {})
 
     def etcdutl(self, *arguments: str) -> str:
+        return self._run(*arguments).stdout
+
+    def _run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         try:
             result = subprocess.run([self._options["etcdutl"], *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True)
         except FileNotFoundError:
             raise Refusal("This machine needs etcdutl. Install retcd here too, or set retcd_etcdutl.") from None
         if result.returncode != 0:
-            raise Refusal(result.stderr.strip().removeprefix("Error: "))
-        return result.stdout
+            raise Refusal(as_sentences(result.stderr.splitlines()))
+        return result
+
+    def check(self) -> list[str]:
+        """Refuses files for the members that are encrypted. Returns etcdutl's warnings about keys that git or other users can get."""
+        for name in self.members():
+            self.member_files(name)
+        commands = [self.command("list")] if self.state else []
+        commands += [["snapshot", "keygen", "--show", str(self.key)]] if self.key.exists() else []
+        return [line.removeprefix("Warning: ") for command in commands for line in self._run(*command).stderr.splitlines()]
+
+    def last_inventory(self) -> str:
+        """Returns the path of the inventory that has changed the secrets last, or nothing."""
+        path = read(self._inventory_record).decode(errors="replace").strip()
+        return path and os.path.normpath(self.pki.parent / path)
+
+    def record_inventory(self, path: str) -> None:
+        """The path is relative, so that it holds in each clone of a repository."""
+        self._inventory_record.write_text(path and os.path.relpath(path, self.pki.parent))
 
     def members(self) -> dict[str, list[str]]:
         """Returns the peer URLs of the members that have valid certificates."""
@@ -55,12 +80,12 @@ class Secrets:
     def member_files(self, name: str) -> dict[str, bytes]:
         """Returns what a member needs of its folder, by the paths on its machine."""
         paths = sorted((self.pki / "members" / name).glob("*"))
-        return {str(PKI / path.name): path.read_bytes() for path in paths if path.suffix in (".pem", ".crl") or path.name == "etcdctl.env"}
+        return {str(PKI / path.name): read_plain(path) for path in paths if path.suffix in (".pem", ".crl") or path.name == "etcdctl.env"}
 
     def trust_history(self) -> set[str]:
         """Returns the checksums of the CA files and revocation lists that this folder has now, or has had at any run."""
         paths = [path for name in TRUST_FILES for path in self.pki.glob(f"members/*/{name}")]
-        return {*read(self._history).decode().split(), *(hashlib.sha256(path.read_bytes()).hexdigest() for path in paths)}
+        return {*read_plain(self._history).decode().split(), *(hashlib.sha256(path.read_bytes()).hexdigest() for path in paths)}
 
     def record_trust(self) -> None:
         if new := sorted(self.trust_history() - set(read(self._history).decode().split())):
@@ -101,6 +126,14 @@ class Secrets:
 
     def _expiring(self) -> list[str]:
         return sorted({file.split("/")[1] for file in self._soon_invalid() if not file.startswith("ca/")})
+
+
+def read_plain(path: Path) -> bytes:
+    content = read(path)
+    for marker, tool in ENCRYPTED.items():
+        if marker in content:
+            raise Refusal(f"{path} is encrypted with {tool}. Decrypt the secrets first: docs/tasks/share-with-team.md.")
+    return content
 
 
 def entries(hosts: list[Host]) -> str:

@@ -81,6 +81,14 @@ def flag_of(name: str) -> str:
     return name.lower().replace("_", "-").lstrip("-").removeprefix("etcd-")
 
 
+def is_flag(name: str, secrets: Secrets) -> bool:
+    try:
+        secrets.etcdutl("check", "settings", "--", f"--{name}=")
+    except Refusal as refusal:
+        return "not defined" not in str(refusal)
+    return True
+
+
 def build(host: Host, secrets: Secrets, cluster: dict[str, str]) -> Settings:
     """`cluster` has the flags that come from the state of the cluster: its members, its token and its backup key."""
     for flag in host.settings:
@@ -100,6 +108,11 @@ def build(host: Host, secrets: Secrets, cluster: dict[str, str]) -> Settings:
         "backup-url": host.options["backup_url"],
     }
     flags = DEFAULTS | own | cluster | host.settings | FIXED
+    if flags.get("auto-compaction-mode") == "revision" and not flags["auto-compaction-retention"].isdigit():
+        raise Refusal(
+            f"{host.host}: with auto-compaction-mode revision, set auto-compaction-retention to a number of revisions, such as 10000. "
+            f"With {flags['auto-compaction-retention']}, nothing would be compacted."
+        )
     try:
         checked = json.loads(secrets.etcdutl("check", "settings", "--write-out=json", "--", *(f"--{k}={v}" for k, v in flags.items())))
     except Refusal as refusal:

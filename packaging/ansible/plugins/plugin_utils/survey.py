@@ -55,8 +55,7 @@ class Machine:
 
 
 class Survey:
-    def __init__(self, task_vars: Mapping[str, Any]) -> None:
-        hosts = inventory.load(task_vars)
+    def __init__(self, hosts: list[Host], task_vars: Mapping[str, Any]) -> None:
         self.options = hosts[0].options
         self.inventory_file = str(task_vars.get("inventory_file", ""))
         self.secrets = Secrets(self.options)
@@ -81,6 +80,11 @@ class Survey:
         """Returns the cluster's entry for a host, if it has one. A member has no name before its first start."""
         named = [row for row in self.members if row["name"] == host.name]
         return next(iter(named + [row for row in self.members if not row["name"] and host.peer_url in row["peer_urls"]]), {})
+
+    def name_of(self, row: Result) -> str:
+        """Returns the name of the cluster's entry. Before the member's first start, only its certificates have one."""
+        names = [name for name, urls in self.secrets.members().items() if urls == row["peer_urls"]]
+        return str(row["name"] or next(iter(names), row["id"]))
 
     def in_use(self, flag: str) -> str:
         """Returns the value of a flag on the members that have data, or else on any."""

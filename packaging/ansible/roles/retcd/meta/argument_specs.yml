@@ -2,7 +2,7 @@
 argument_specs:
   main:
     short_description: Check the inventory, inspect the machines, and make a plan
-    description: The playbooks of this collection use this role. Set its variables in the inventory, for the group C(etcd).
+    description: The playbooks of this collection use this role. Set its variables in the inventory, or with C(import_playbook).
     options:
       retcd_package:
         type: str
@@ -87,8 +87,9 @@ argument_specs:
         default: false
         description: Replaces CAs and revocation lists that did not come from this C(pki). Pass it once, with C(-e).
       retcd_remove:
-        type: str
-        description: The member that the playbook C(remove_member) removes.
+        type: list
+        elements: str
+        description: The members that the playbook C(remove_member) removes, separated by commas.
       retcd_ca_step:
         type: str
         choices: [trust, sign, finish]

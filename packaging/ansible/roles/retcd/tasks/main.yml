@@ -21,6 +21,7 @@
         address: "{{ item.item.address }}"
         data_dir: "{{ item.item.data_dir }}"
         backup_url: "{{ item.item.backup_url }}"
+        peers: "{{ __retcd_inventory.hosts | map(attribute='address') | list }}"
       loop: "{{ __retcd_logins.results | selectattr('is_reached') }}"
       loop_control:
         label: "{{ item.item.host }}"

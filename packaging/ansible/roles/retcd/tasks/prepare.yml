@@ -1,5 +1,9 @@
 ---
 # Does everything that disturbs no running member, on all machines at once.
+- name: Check the backup directory
+  ansible.builtin.include_tasks: probe.yml
+  when: __retcd_plan.probe != '' and not ansible_check_mode
+
 - name: Update the secrets
   ansible.builtin.import_tasks: secrets.yml
 

@@ -1,0 +1,62 @@
+"""Decides whether the etcd on a machine is the playbooks' to change.
+
+It is theirs if they have written its settings. They can take it over if those name the files of `etcdutl pki`, and its data. Any other
+machine must show no sign of an etcd. Whether it belongs to this cluster is for `guards` to decide.
+"""
+
+from __future__ import annotations
+
+from pathlib import PurePath
+
+from ..module_utils.machine import CONF, DIGEST, Refusal
+from .settings import FIXED
+from .survey import Machine, Survey
+
+# retcd's packages set only these.
+PACKAGE_FLAGS = {"auto-defrag", "auto-disalarm", "scrub-interval"}
+
+
+def check(survey: Survey, machine: Machine) -> None:
+    signs = find_signs(survey, machine)
+    if not signs:
+        return
+    page = "docs/tasks/move-from-etcd.md"
+    if any("static pod" in sign for sign in signs):
+        page = "docs/start/kubeadm.md"
+    elif machine.info["other_etcd"]["has_kubespray"]:
+        page = "docs/start/kubespray.md"
+    raise Refusal(
+        f"{machine.host.host} has an etcd that these playbooks have not set up, and cannot take over: {', '.join(signs[:4])}. Nothing was "
+        f"changed. Check the hosts in the group etcd. To move that etcd to retcd, see {page}. If it is a leftover, remove it."
+    )
+
+
+def find_signs(survey: Survey, machine: Machine) -> list[str]:
+    info = machine.info
+    other = info["other_etcd"]
+    flags = machine.flags()
+    uses_pki = all(flags.get(flag) == FIXED[flag] for flag in ["cert-file", "trusted-ca-file"])
+    is_own = DIGEST in info["settings"] or (uses_pki and machine.has_data)
+    signs = [other["unit"]] if other["unit"] else []
+    # Another server may come to run beside a member, such as that of a rehearsal. But no member is started beside one.
+    if not (is_own and machine.has_data):
+        signs += other["servers"]
+    if is_own:
+        return signs
+
+    if info["pid"]:
+        signs.append(f"the process {info['pid']} of etcd.service")
+    if set(flags) - PACKAGE_FLAGS and not uses_pki:
+        signs.append(f"the settings in {CONF if info['settings'] else '/etc/default/etcd'}")
+    # A client matters only if the package would replace it.
+    target = PurePath("/usr/local/bin" if machine.host.package.suffix == ".gz" else "/usr/bin")
+    signs += [f"the program {path}" for path in map(PurePath, other["programs"]) if path.name == "etcd" or path.parent == target]
+    if not (machine.has_data and is_reinstalled(survey, machine)):
+        signs += [f"the data in {path}" for path in sorted({*other["data_dirs"], *info["data_dirs"]})]
+    return signs
+
+
+def is_reinstalled(survey: Survey, machine: Machine) -> bool:
+    """A known member's machine has a new system, and its old data volume."""
+    is_known = survey.secrets.members().get(machine.host.name) == [machine.host.peer_url]
+    return is_known and not machine.is_configured and not machine.info["pid"] and "name" not in machine.flags()

@@ -1,0 +1,131 @@
+"""Mistakes that the control machine finds by itself."""
+
+import os
+import subprocess
+from unittest import mock
+
+from ansible_collections.retcd.cluster.plugins.action import send
+from ansible_collections.retcd.cluster.plugins.plugin_utils import lock, manual, review
+
+from .cluster import Cluster
+
+
+class Inventory(Cluster):
+    def review(self):
+        return " ".join(review.check_hosts(self.load(), self.secrets()))
+
+    def test_the_production_inventory_gets_no_warning(self):
+        self.vars["other-tools-variable"] = 1
+        self.assertEqual(self.review(), "")
+
+    def test_wrong_variables_of_the_group(self):
+        for variables, text in [
+            ({"retcd_setings": {}}, "Did you mean retcd_settings"),
+            ({"retcd_name": "{{ missing }}"}, "not defined"),
+            ({"retcd_timeout": "soon"}, "retcd_timeout"),
+            ({"retcd_package": "missing.deb"}, "missing.deb is none"),
+            ({"retcd_backup_url": "backups"}, "absolute path"),
+            ({"retcd_s3_access_key": "id"}, "need each other"),
+            ({"retcd_environment": {"ETCD_NAME": "a"}}, "go into retcd_settings"),
+            ({"retcd_name": "root"}, "cannot be a member's name"),
+            ({"retcd_name": "same"}, "the same name"),
+            ({"retcd_address": "127.0.0.1"}, "cannot reach it"),
+            ({"retcd_applications": [{"name": "m1", "read": ["/"]}]}, "in use"),
+            ({"retcd_applications": [{"name": "shop", "read": [""]}]}, "needs prefixes"),
+            ({"retcd_etcdutl": "/missing/etcdutl"}, "needs etcdutl"),
+            ({"retcd_etcdutl": "true"}, "too old"),
+            ({"listen-metrics-urls": "http://127.0.0.1:2381"}, "Indent it"),
+            ({"initial-cluster-version": 3.5}, "Indent it"),
+            ({"auto-defrag": False}, "Indent it"),
+        ]:
+            with self.subTest(variables), mock.patch.dict(self.vars, variables), self.refusing(text):
+                self.review()
+
+    def test_wrong_settings(self):
+        for settings, text in [
+            ({"log-level": None}, "needs a number"),
+            ({"ETCD_LOG_LEVEL": "info"}, "such as log-level"),
+            ({"name": "a"}, "set retcd_name"),
+            ({"force-new-cluster": True}, "the playbook decides"),
+            ({"snapshot-count": "many"}, "would refuse its settings"),
+            ({"advertise-client-urls": "https://lb:2379"}, "both advertise"),
+            ({"auto-compaction-mode": "revision"}, "a number of revisions"),
+            ({"auto-compaction-mode": "revision", "auto-compaction-retention": "5m"}, "a number of revisions"),
+        ]:
+            with self.subTest(settings), mock.patch.dict(self.vars, retcd_settings=settings), self.refusing(text):
+                self.review()
+
+    def test_variables_of_the_cluster_must_agree(self):
+        for name, value in [("retcd_backup_url", "/other"), ("retcd_accept_pki", True)]:
+            with mock.patch.dict(self.hosts["m2"], {name: value}), self.refusing(f"{name} differs"):
+                self.load()
+
+    def test_input_without_effect_gets_a_warning(self):
+        for variables, text in [
+            ({"retcd_environment": None}, "retcd_environment has no value"),
+            ({"retcd_s3_access_key": "id", "retcd_s3_secret_key": "secret"}, "retcd_s3_access_key has no effect"),
+            ({"retcd_settings": {"listen-client-urls": "https://0.0.0.0:12000"}}, "lacks the port 2379"),
+        ]:
+            with mock.patch.dict(self.vars, variables):
+                self.assertIn(text, self.review())
+
+
+class Secrets(Cluster):
+    def test_inventory_directory_gets_no_new_secrets(self):
+        sources = [str(self.directory)]
+        with self.refusing("retcd_secrets_dir: .secrets"):
+            review.check_place(self.secrets(), sources)
+        self.assertEqual(review.check_place(self.secrets(), [str(self.put("etcd.yml"))]), [])
+        for place in [".secrets", "../secrets"]:
+            with mock.patch.dict(self.vars, retcd_secrets_dir=place):
+                self.assertEqual(review.check_place(self.secrets(), sources), [])
+        self.run_commands()
+        self.assertIn("Move pki and backup.key", review.check_place(self.secrets(), sources)[0])
+
+    def test_secrets_that_git_would_stage_get_a_warning(self):
+        subprocess.run(["git", "init", "-q", self.directory], check=True)
+        self.run_commands()
+        self.assertEqual(self.secrets().check(), [])
+        for name in [".gitignore", "pki/.gitignore"]:
+            (self.directory / name).unlink()
+        self.assertEqual(["would stage" in warning for warning in self.secrets().check()], [True, True])
+
+    def test_encrypted_files(self):
+        self.run_commands()
+        for name in ["pki/ca/state.json", "pki/members/m2/peer-key.pem", "backup.key"]:
+            plain = (self.directory / name).read_text()
+            for content, tool in [("\0GITCRYPT\0", "git-crypt"), ("$ANSIBLE_VAULT;1.1", "Ansible"), ('{"a": "ENC[AES256_GCM,', "SOPS")]:
+                self.put(name, content)
+                with self.refusing(f"encrypted with {tool}"):
+                    self.secrets().check()
+            self.put(name, plain)
+        self.put("pki/ca/state.json", "<<<<<<< HEAD")
+        with self.refusing("damaged"):
+            self.secrets()
+
+    def test_unusable_certificates_are_not_sent(self):
+        def act(host):
+            action = mock.Mock(spec=["hosts", "_task", "_call"], **{"_task.args": {"kind": "certificates"}, "_task.check_mode": False})
+            with mock.patch.object(send, "Survey", return_value=self.survey()):
+                send.ActionModule.act(action, {"inventory_hostname": host, "__retcd_plan": {}})
+
+        self.run_commands()
+        self.infos["m1"]["time"] = 0
+        self.put("pki/members/m2/peer-key.pem", "text")
+        self.add(4)
+        for host, text in [("m1", "not yet valid"), ("m2", "damaged or encrypted"), ("m4", "no folder for m4")]:
+            with self.refusing(text):
+                act(host)
+
+    def test_second_run_at_once(self):
+        with mock.patch.dict(os.environ, HOME=str(self.directory)):
+            for _ in range(2):
+                lock.acquire(self.directory / "pki")
+            with mock.patch("os.getppid", os.getpid), self.refusing("Another playbook"):
+                lock.acquire(self.directory / "pki")
+
+    def test_pages_are_files_of_this_machine(self):
+        page = self.put("tasks/a.md")
+        with mock.patch.object(manual, "INSTALLED", self.directory):
+            text = manual.locate_pages("See docs/tasks/a.md. See /usr/share/retcd/docs/b.md")
+        self.assertEqual(text, f"See {page}. See Documentation/b.md in retcd's tar.gz")

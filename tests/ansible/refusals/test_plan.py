@@ -1,0 +1,210 @@
+"""Inventories that do not fit the machines."""
+
+import shutil
+from unittest import mock
+
+from ansible_collections.retcd.cluster.plugins.module_utils.machine import DIGEST
+
+from .cluster import Cluster
+
+GOALS = {"apply": {}, "prepare": {}, "restart": {}, "remove_member": {"remove": "m1"}, "rotate_ca": {"ca_step": "trust"}}
+
+
+class EmptyMachines(Cluster):
+    def test_they_get_a_new_cluster_if_they_share_the_backup_directory(self):
+        plan = self.plan()
+        self.assertTrue(plan.is_new and plan.probe)
+        self.assertFalse(self.plan(backup_url="s3://bucket/etcd").probe)
+
+    def test_machine_does_not_fit(self):
+        for info, text in [
+            ({"identity": "m1"}, "the same machine"),
+            ({"has_data_volume": False}, "not mounted"),
+            ({"package_formats": [".gz"]}, "cannot install"),
+            ({"binary": "/usr/local/bin/etcd"}, "does not replace"),
+            ({"address_error": "in use"}, "cannot listen"),
+            ({"unknown_names": ["192.0.2.3"]}, "m2 cannot resolve 192.0.2.3"),
+            ({"has_store": False}, "m2 has no directory"),
+        ]:
+            with self.subTest(info), mock.patch.dict(self.infos["m2"], info):
+                self.refuses(text)
+
+    def test_every_playbook_refuses_each_sign_of_another_etcd(self):
+        # Also outside --limit.
+        self.limit = ["m1"]
+        info = self.infos["m2"]
+        for place, sign, text in [
+            (info["other_etcd"], {"unit": "the service", "has_kubespray": True}, "docs/start/kubespray.md"),
+            (info["other_etcd"], {"servers": ["the static pod"]}, "docs/start/kubeadm.md"),
+            (info["other_etcd"], {"servers": ["the process"]}, "docs/tasks/move-from-etcd.md"),
+            (info["other_etcd"], {"programs": ["/usr/local/bin/etcd"]}, "the program /usr/local/bin/etcd"),
+            (info["other_etcd"], {"programs": ["/usr/bin/etcdctl"]}, "the program /usr/bin/etcdctl"),
+            (info["other_etcd"], {"data_dirs": ["/var/lib/etcd"]}, "the data in /var/lib/etcd"),
+            (info, {"has_data": True, "data_dirs": ["/db"]}, "the data in /db"),
+            (info, {"pid": 9}, "the process 9"),
+            (info, {"defaults": {"ETCD_NAME": "m2"}}, "the settings in /etc/default/etcd"),
+        ]:
+            for goal, variables in GOALS.items():
+                with self.subTest(sign, goal=goal), mock.patch.dict(place, sign):
+                    self.refuses(text, goal, **variables)
+
+    def test_unused_package_and_a_client_elsewhere_are_no_etcd(self):
+        self.infos["m2"] |= {"binary": "/usr/bin/etcd", "defaults": {"ETCD_AUTO_DEFRAG": "true"}}
+        self.infos["m2"]["other_etcd"]["programs"] = ["/usr/local/bin/etcdctl"]
+        self.assertTrue(self.plan().is_new)
+
+    def test_new_cluster_needs_all_machines(self):
+        del self.infos["m3"]
+        self.refuses("at least three hosts")
+        self.infos.clear()
+        self.refuses("None of the machines")
+
+    def test_variable_of_another_playbook(self):
+        self.refuses("needs -e retcd_remove", remove="m1")
+        self.refuses("needs -e retcd_ca_step", "rotate_ca")
+
+    def test_secrets_of_another_inventory(self):
+        self.run_commands()
+        self.secrets().record_inventory(str(self.put("etcd.yml")))
+        # A clone of the repository is no other inventory.
+        self.directory = shutil.copytree(self.directory, self.directory / "clone")
+        self.vars["inventory_dir"] = str(self.directory)
+        self.assertIn("none that SSH reaches has the cluster's data", self.plan().obstacle)
+        self.secrets().record_inventory(str(self.put("other.yml")))
+        self.refuses("its own retcd_secrets_dir")
+
+
+class RunningCluster(Cluster):
+    def setUp(self):
+        super().setUp()
+        self.apply()
+
+    def test_second_run_has_nothing_to_do(self):
+        self.infos["m1"]["other_etcd"] |= {"servers": ["the process"], "data_dirs": ["/srv/etcd-copy"]}
+        plan = self.plan()
+        self.assertEqual((plan.commands, plan.probe, plan.obstacle, plan.order), ([], "", "", ["m2", "m3", "m1"]))
+        self.assertFalse(any(host.needs_restart for host in plan.hosts.values()))
+
+    def test_member_does_not_fit(self):
+        self.refuses("moves no data", settings={"data-dir": "/srv/etcd"})
+        self.infos["m1"]["db_size"] = 1000
+        self.refuses("would stop all writes", settings={"quota-backend-bytes": 100})
+        with mock.patch.dict(self.hosts["m2"], retcd_name="other"):
+            self.refuses("the data of another member")
+        with mock.patch.dict(self.hosts["m2"], ansible_host="192.0.2.9"):
+            self.refuses("stop the member to move it")
+        self.infos["m2"]["other_etcd"]["unit"] = "the service of Debian"
+        self.refuses("the service of Debian")
+
+    def test_new_system_on_the_old_data_volume_is_accepted(self):
+        self.stop("m2")
+        self.add(2)
+        self.infos["m2"] |= {"has_data": True, "data_dirs": ["/var/lib/etcd/default"]}
+        self.assertTrue(self.plan().hosts["m2"].needs_package)
+
+    def test_secrets_do_not_fit(self):
+        self.refuses("pki is missing", secrets_dir="elsewhere")
+        with mock.patch.dict(self.infos["m2"], client_ca="-----BEGIN CERTIFICATE-----AA-----END CERTIFICATE-----"):
+            self.refuses("trusts none of the CAs")
+        with mock.patch.dict(self.infos["m2"]["files"], {"/etc/etcd/pki/peer.crl": "newer"}):
+            self.refuses("did not come from")
+            self.plan(accept_pki=True)
+        key = self.secrets().key
+        key.unlink()
+        self.plan()
+        self.secrets().etcdutl("snapshot", "keygen", str(key))
+        self.refuses("backup.key lacks")
+        key.unlink()
+        for info in self.infos.values():
+            info["runtime"] = ""
+        self.refuses("backup.key is missing")
+
+    def test_takeover_loses_no_setting(self):
+        settings = self.infos["m2"]["settings"]
+        del settings[DIGEST]
+        self.plan()
+        self.refuses("its backups go to /mnt/backups", backup_url="/other")
+        for variables, text in [
+            ({"ETCD_CLIENT_CERT_AUTH": "false"}, "cannot keep"),
+            ({"ETCD_MAX_TXN_OPS": "321"}, "retcd_settings: {max-txn-ops: '321'}"),
+            ({"HTTPS_PROXY": "********"}, "Add that to retcd_environment"),
+            ({"ETCD_TRUSTED_CA_FILE": "/etc/etcd/pki/ca.pem"}, "cannot take over"),
+        ]:
+            with mock.patch.dict(settings, variables):
+                self.refuses(text)
+        # Its unit has another data directory.
+        self.infos["m2"] |= {"has_data": False, "data_dirs": []}
+        self.refuses("cannot take over")
+
+    def test_no_quorum(self):
+        self.rows.clear()
+        self.refuses("has no quorum", "restart")
+
+    def test_machine_with_a_new_name_replaces_a_lost_one(self):
+        self.lose("m3")
+        self.add(4)
+        self.refuses("m4 cannot join while m3 is down")
+        self.plan("prepare")
+        with mock.patch.dict(self.hosts["m4"], ansible_host="192.0.2.3"):
+            self.refuses("belongs to the member m3")
+        self.run_commands("remove_member", remove="m3")
+        del self.rows["m3"]
+        self.assertEqual(self.plan().order, ["m4", "m2", "m1"])
+
+    def test_members_come_back_before_new_ones_join(self):
+        self.add(4)
+        self.hosts = {"m4": self.hosts["m4"]} | self.hosts
+        self.stop("m3")
+        self.assertEqual(self.plan().order[:2], ["m3", "m4"])
+        self.add(3)
+        self.assertEqual(self.plan().order[:2], ["m3", "m4"])
+        self.limit = ["m4"]
+        self.refuses("-e retcd_remove=m3")
+
+    def test_five_members_accept_a_new_one_while_one_is_down(self):
+        self.add(4)
+        self.add(5)
+        self.apply()
+        self.add(6)
+        self.lose("m5")
+        self.plan()
+        self.lose("m4")
+        self.refuses("-e retcd_remove=m4,m5")
+
+    def test_abandoned_learner_is_in_the_way(self):
+        self.add(4)
+        self.apply()
+        self.lose("m4")
+        self.rows["m4"] |= {"name": "", "is_learner": True}
+        self.add(5)
+        self.refuses("-e retcd_remove=m4")
+        self.plan(settings={"max-learners": 2})
+
+    def test_removal_of_several_takes_the_dead_first_and_the_leader_last(self):
+        for number in (4, 5):
+            self.add(number)
+        self.apply()
+        self.lose("m5")
+        plan = self.plan("remove_member", remove="m1, m5,m2")
+        self.assertEqual([(removal.host, removal.id) for removal in plan.removals], [("", "id-m5"), ("m2", "id-m2"), ("m1", "id-m1")])
+        self.assertEqual((plan.order, plan.endpoints), (["m3", "m4"], ["https://192.0.2.3:2379", "https://192.0.2.4:2379"]))
+        self.assertEqual([command[-1] for command in plan.commands], ["m1", "m2", "m5"])
+
+    def test_wrong_removal(self):
+        self.refuses("no member m9", "remove_member", remove="m1,m9")
+        self.refuses("Fewer than two", "remove_member", remove="m1,m2")
+        self.limit = ["m1", "m2"]
+        self.refuses("m3 still runs", "remove_member", remove="m3")
+        self.refuses("need the revocation list", "remove_member", remove="m2")
+        self.limit = None
+        self.run_commands("remove_member", remove="m3")
+        self.refuses("it was removed")
+
+    def test_wrong_rotation(self):
+        self.refuses("next step is trust", "rotate_ca", ca_step="sign")
+        with mock.patch.dict(self.infos["m2"], binary="/opt/etcd/etcd"):
+            self.refuses("would be cut off", "rotate_ca", ca_step="trust")
+        self.run_commands("rotate_ca", ca_step="trust")
+        self.refuses("First repeat the step trust", "rotate_ca", ca_step="sign")
+        del self.infos["m3"]
+        self.refuses("does not reach m3", "rotate_ca", ca_step="sign")
