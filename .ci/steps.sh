@@ -217,6 +217,7 @@ step_clusters() {
     done
     cluster snapshot --folder "$scratch" --kinds etcd-3.7:ours-3.7,ours-3.7:etcd-3.7 --ways compacted
     cluster restore --folder "$scratch"
+    cluster pairs --folder "$tmpfs" --kinds ours-3.7:etcd-3.7 --users --operations $((2000 / scale))
 }
 
 # Sixteen cycles inject each fault once, and one of them twice.

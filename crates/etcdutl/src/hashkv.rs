@@ -35,7 +35,7 @@ pub(crate) fn hashkv(invocation: &Invocation<'_>) -> Outcome {
             &[("error", log::text(&error.to_string()))],
         );
     }
-    let RevisionHash { hash, revision, compact_revision } = hashed;
+    let RevisionHash { hash, revision, compact_revision, .. } = hashed;
     format.print(&[
         Figure::new(["hash", "Hash", "hash"], hash, hash),
         Figure::new(["hash revision", "Hash revision", "hashRevision"], revision, revision),

@@ -122,8 +122,8 @@ behaviours! {
     lowers_cluster_version_first: 6..,
     /// `Downgrade` checks that the cluster has a version before its linearizable read.
     downgrade_checks_version_first: 6..,
-    /// `Downgrade` only logs the error of a cancellation, instead of returning it.
-    downgrade_ignores_cancel_errors: 6..,
+    /// `Downgrade` cancels without an error if none is in progress. etcd also hides every other failure of a cancellation.
+    downgrade_cancel_is_idempotent: 6..,
     /// `Downgrade` responds with `3.6` instead of `3.6.0`.
     downgrade_omits_patch: 6..,
 

@@ -65,7 +65,7 @@ pub enum Error {
     #[error(
         "{path}: the WAL ends at entry {last}, and the database has applied entry {applied}: the WAL has lost acknowledged entries (the \
          copy of a truncated WAL file ends in .broken), or it does not belong to the database (another --wal-dir, a backup copied to its \
-         place)"
+         place). If etcd was killed on this directory, first let it start and catch up, and stop it"
     )]
     LogBehindDatabase {
         /// The log's directory.

@@ -4,6 +4,7 @@
 
 use backend::Writer;
 use machine::Version;
+use prost::Message as _;
 use proto::etcdserverpb::Metadata;
 use proto::{raftpb, walpb};
 use raft::{EntryId, LogIndex, Peer, Term};
@@ -264,12 +265,13 @@ impl Log {
         let (members, _) = standalone::committed(own, &base.conf_state, entries, u64::MAX)?;
         self.details.is_only_voter = members.is_only_voter(own);
         self.details.commit_index = hard_state.commit;
+        let commit = commit_of_conf_changes(entries).max(if has_applied { applied } else { 0 });
         let tail = entries.split_off(*stripped).into_iter().map(raft::codec::entry_from_proto);
         setup.entries = tail
             .collect::<Result<_, _>>()
             .map_err(|error| Error::Entry { path: dirs.wal_path(), why: error.to_string() })?;
-        if has_applied && applied > hard_state.commit {
-            hard_state.commit = applied;
+        if commit > hard_state.commit {
+            hard_state.commit = commit;
             // Update the WAL too, because it ignores snapshots above its commit index. The next write includes this record.
             self.repairs.wal.stage(&Batch { entries: &[], hard_state: Some(*hard_state) });
         }
@@ -285,5 +287,45 @@ impl Log {
         setup.evicted = vec![id(base.term, base.index)];
         setup.evicted.extend(of_terms.map(|last| id(last.term, last.index)));
         Ok(())
+    }
+}
+
+/// Returns the index of the last conf change that another has followed; 0 if there is none. It is committed, because a leader proposes a
+/// change only after the one before. A crash can keep the entries and lose that commit index. The member would then campaign with a
+/// configuration that is two changes old, whose majority need not overlap the cluster's.
+///
+/// The changes of a bootstrap and of `--force-new-cluster` have no ID. Those are written together, and prove nothing.
+fn commit_of_conf_changes(entries: &[raftpb::Entry]) -> u64 {
+    let mut changes =
+        entries.iter().rev().filter(|entry| entry.r#type() == raftpb::EntryType::EntryConfChange);
+    let is_proposed = |entry: &&raftpb::Entry| {
+        let change = raftpb::ConfChange::decode(entry.data.clone().unwrap_or_default());
+        change.is_ok_and(|change| change.id != 0)
+    };
+    changes.find(is_proposed).and_then(|_| changes.next()).map_or(0, |entry| entry.index)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn conf_change_is_committed_if_a_proposed_one_follows() {
+        // The ID of each conf change; `None` is another entry.
+        for (ids, expected) in [
+            (&[None, Some(7)][..], 0),
+            (&[Some(7), None, Some(8), None], 1),
+            (&[Some(0), Some(7), Some(8)], 2),
+            (&[Some(0), Some(0), None], 0),
+            (&[Some(7), Some(8), Some(0), Some(0)], 1),
+        ] {
+            let entry = |(index, id): (u64, &Option<u64>)| {
+                let change = id.map(|id| raftpb::ConfChange { id, ..Default::default() });
+                let data = change.map(|change| change.encode_to_vec().into());
+                raftpb::Entry { index, r#type: id.is_some().into(), data, term: 1 }
+            };
+            let entries: Vec<_> = (1..).zip(ids).map(entry).collect();
+            assert_eq!(commit_of_conf_changes(&entries), expected, "{ids:?}");
+        }
     }
 }

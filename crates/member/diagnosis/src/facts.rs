@@ -83,6 +83,10 @@ pub struct Facts {
     pub plaintext_flags: Vec<String>,
     /// The subject of a CA whose client certificates also open its peer port.
     pub shared_ca: Option<String>,
+    /// The roles in which a range still has more than its last grant. Only its client port tells them.
+    pub roles_with_ineffective_grants: Vec<String>,
+    /// The roles whose entries etcd may sort differently. Only its client port tells them.
+    pub roles_with_uncertain_order: Vec<String>,
     /// Whether every certificate of its client CA may do everything at the client port.
     pub trusts_all_clients: bool,
     /// Whether authentication is off, and all its keys are those of a Kubernetes API server. `None` if that is unknown.

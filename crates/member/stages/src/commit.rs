@@ -216,6 +216,12 @@ impl Committer {
     ) {
         let snapshot = raft::codec::snapshot_from_proto(state);
         for message in receivers {
+            // The leadership has ended since raft asked. etcd would install a state of a later term than the message's.
+            if message.term < snapshot.metadata.term {
+                let failed = raft_driver::Input::SnapshotSent { to: message.to, is_taken: false };
+                effects.push(Effect::Node(node::Input::Replica(failed)));
+                continue;
+            }
             // First: raft keeps the entries after this state for the receiver.
             let made =
                 raft_driver::Input::SnapshotMade { to: message.to, index: snapshot.metadata.index };

@@ -243,7 +243,7 @@ impl Volumes {
             needed_segments: self.segments.count(),
             snapshot_file_bytes: self.reported.snapshot_file_bytes.load(Ordering::Relaxed),
             db_bytes: self.backend.size().total_bytes,
-            live_bytes: self.backend.live_bytes(),
+            live_bytes: self.backend.size().in_use_bytes,
             wal_unused_bytes: self.reported.wal_unused_bytes.load(Ordering::Relaxed),
             wal_waits: self.reported.wal_waits.load(Ordering::Relaxed),
             commit_waits: self.reported.commit_waits.load(Ordering::Relaxed),

@@ -107,7 +107,7 @@ struct Inner {
 struct Entry {
     cache_key: CacheKey,
     interval: Interval,
-    /// Revision of the request; 0 for the latest.
+    /// Revision of the request; at most 0 for the latest.
     revision: i64,
     /// The encoded response.
     response: Bytes,
@@ -180,7 +180,7 @@ impl Cache {
         let response = Bytes::from(response.encode_to_vec());
         let mut inner = self.lock();
         let is_compacted = request.revision > 0 && request.revision < inner.compacted_revision;
-        let is_outdated = request.revision == 0 && inner.was_written(&interval, ticket);
+        let is_outdated = request.revision <= 0 && inner.was_written(&interval, ticket);
         if is_compacted || is_outdated {
             return;
         }
@@ -243,7 +243,7 @@ impl Inner {
 
     fn invalidate(&mut self, intervals: &[Interval]) {
         for interval in intervals {
-            self.remove_where(|entry| entry.revision == 0 && entry.interval.overlaps(interval));
+            self.remove_where(|entry| entry.revision <= 0 && entry.interval.overlaps(interval));
             self.last_write += 1;
             self.writes.push_back((self.last_write, interval.short_copy()));
             if self.writes.len() > WRITES_MAX {
@@ -357,6 +357,15 @@ mod tests {
         }
         cache.add(ticket, &Bytes::new(), &mine, &response);
         assert!(!has(&cache, &mine));
+    }
+
+    #[test]
+    fn write_removes_a_read_at_a_negative_revision() {
+        let (cache, newest) = (cache(), request("a", "", -1));
+        fill(&cache, &newest);
+        assert!(has(&cache, &newest));
+        drop(cache.write(vec![interval("a", "")]));
+        assert!(!has(&cache, &newest));
     }
 
     #[test]

@@ -35,6 +35,7 @@
 mod caller;
 mod error;
 mod ranges;
+pub mod regrant;
 mod requests;
 mod roles;
 mod snapshot;

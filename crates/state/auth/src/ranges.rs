@@ -79,8 +79,8 @@ impl Ranges {
 
     /// Whether the set covers all keys of a request: a single key without an end, or a range as in [`Ranges::union`].
     ///
-    /// A range that ends at or before its start contains no key. As in etcd its start must be in the set, so that Go
-    /// members decide alike.
+    /// A range that ends at or before its start contains no key. Its start must be in the set. etcd decides alike if
+    /// the end equals the start; for a lower end, its verdict depends on the shape of its tree.
     #[must_use]
     pub fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
         let Some(range) = self.range_at(key) else { return false };

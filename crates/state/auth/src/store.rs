@@ -399,8 +399,7 @@ impl Store {
         }
         let mut role = self.role(&request.name)?;
         let permissions = &mut role.key_permission;
-        // As upstream, only the first permission with this key is compared. If there are several with the same key,
-        // granting one of the others again adds a duplicate.
+        // As upstream, only the first permission with this key is compared. `crate::regrant` makes up for that.
         let first = permissions.partition_point(|known| known.key < permission.key);
         match permissions.get_mut(first) {
             Some(known)

@@ -175,9 +175,8 @@ impl Compaction {
                 }
                 if !has_more {
                     let hasher = self.previous.map(|previous| {
-                        // Unlike HashKV, a compaction keeps tombstones at its own revision.
-                        let keeps_any = self.shared.content().index.keeps_any(self.revision, true);
-                        KvHasher::new(self.revision, previous, keeps_any)
+                        let index = &self.shared.content().index;
+                        KvHasher::of_compaction(index, self.revision, previous)
                     });
                     self.phase = Phase::Rows { after: Bound::Unbounded, hasher };
                 }

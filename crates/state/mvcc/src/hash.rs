@@ -33,6 +33,9 @@ pub struct RevisionHash {
     pub revision: i64,
     /// The compact revision when it was computed; -1 if there was none.
     pub compact_revision: i64,
+    /// False if no key exists at the revision, after a compaction. The hash then covers the rows that the compaction has not removed
+    /// yet, so healthy members can differ.
+    pub is_comparable: bool,
 }
 
 /// Answer to a HashKV request.
@@ -78,12 +81,20 @@ pub(crate) struct KvHasher {
     compact_revision: i64,
     /// Whether any row would be kept. If not, etcd has no set of rows to keep, and leaves none out.
     keeps_any: bool,
+    has_keys: bool,
 }
 
 impl KvHasher {
-    pub(crate) fn new(revision: i64, compact_revision: i64, keeps_any: bool) -> Self {
+    /// `has_keys` says whether a key exists at the revision. It matters only after a compaction.
+    pub(crate) fn new(revision: i64, compact_revision: i64, has_keys: bool) -> Self {
         let hash = crc32c::crc32c(Bucket::Key.name().as_bytes());
-        KvHasher { hash, revision, compact_revision, keeps_any }
+        KvHasher { hash, revision, compact_revision, keeps_any: has_keys, has_keys }
+    }
+
+    /// Starts the hash of a compaction. Unlike HashKV, that keeps tombstones at its own revision.
+    pub(crate) fn of_compaction(index: &KeyIndex, revision: i64, previous: i64) -> Self {
+        let keeps_any = index.keeps_any(revision, true);
+        Self { keeps_any, ..Self::new(revision, previous, index.keeps_any(revision, false)) }
     }
 
     /// Adds a row if it counts. `kept` returns the row of a key that would be kept at the revision of the hash.
@@ -121,6 +132,7 @@ impl KvHasher {
             hash: self.hash,
             revision: self.revision,
             compact_revision: self.compact_revision,
+            is_comparable: self.has_keys || self.compact_revision == NEVER_COMPACTED,
         }
     }
 }
@@ -132,17 +144,14 @@ fn kept_by_hash(index: &KeyIndex, key: &[u8], revision: i64) -> Option<KeptRow> 
 
 /// See [`crate::Reader::hash_kv`].
 pub(crate) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, Error> {
-    // Look up the requested number, even if it is 0: after a compaction at 0, etcd returns that hash for the newest revision.
-    let cached = shared.hashes().find(revision);
+    // As in a range, these mean the newest revision. etcd hashes no row for a negative one, and has a cached hash for 0 after a
+    // compaction there.
+    let revision = revision.max(0);
+    let cached = shared.hashes().find(revision).filter(|_| revision > 0);
     if let Some(hashed) = cached {
         return Ok(HashKv { hashed, current_revision: shared.current() });
     }
     let source = shared.source(revision)?;
-    if revision < 0 {
-        // etcd accepts a negative revision, and treats it as one before all rows.
-        let hashed = KvHasher::new(revision, source.compacted, false).finish();
-        return Ok(HashKv { hashed, current_revision: source.current });
-    }
     let has_compacted = source.compacted > NEVER_COMPACTED;
     let keeps_any = has_compacted && source.content()?.index.keeps_any(source.at, false);
     let hasher = KvHasher::new(source.at, source.compacted, keeps_any);

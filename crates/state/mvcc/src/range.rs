@@ -5,10 +5,11 @@
 //! not built in memory: see [`chunks`]. Keys after the limit are counted without being visited, unless the sort order needs them.
 //!
 //! Visible quirks of etcd, all in [`RangePlan`]:
-//! - with a sort target other than the key but no order, the limit cuts the scan in *key order*, and sorting comes after that;
 //! - `count` ignores filters and limit, `more` does not;
 //! - with an unknown order, all pairs are fetched and none are sorted (3.5);
 //! - pairs with equal sort keys stay in key order (etcd does not promise this, and does it for up to 12 keys).
+//!
+//! The limit always comes after the sort. With a sort target but no order, etcd applies it before (its issue 22612).
 
 mod chunks;
 mod listed;
@@ -244,10 +245,6 @@ impl RangePlan {
         let target =
             SortTarget::try_from(request.sort_target).map_err(|_| CheckError::InvalidSortOption)?;
         let order = SortOrder::try_from(request.sort_order).ok();
-        let has_filter = request.min_mod_revision != 0
-            || request.max_mod_revision != 0
-            || request.min_create_revision != 0
-            || request.max_create_revision != 0;
         let limit = match usize::try_from(request.limit) {
             Ok(0) | Err(_) => usize::MAX,
             Ok(limit) => limit,
@@ -257,7 +254,6 @@ impl RangePlan {
             Some(SortOrder::Descend) => Some(Direction::Descending),
             Some(SortOrder::None | SortOrder::Ascend) => Some(Direction::Ascending),
         };
-        let is_unordered = order == Some(SortOrder::None);
         let order = match (target, direction) {
             (_, None) | (SortTarget::Key, Some(Direction::Ascending)) => Order::Key,
             (SortTarget::Key, Some(Direction::Descending)) => Order::KeyDescending,
@@ -267,8 +263,7 @@ impl RangePlan {
             (SortTarget::Value, Some(direction)) => Order::Value(direction),
         };
         // Fetch one pair more than requested, to know whether there are more.
-        let cut_first = order == Order::Key || (is_unordered && !has_filter);
-        let fetch = if cut_first { limit.saturating_add(1) } else { usize::MAX };
+        let fetch = if order == Order::Key { limit.saturating_add(1) } else { usize::MAX };
         Ok(RangePlan {
             order,
             fetch,

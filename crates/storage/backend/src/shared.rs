@@ -112,19 +112,14 @@ impl Reader {
         Arc::clone(&self.shared.dir)
     }
 
-    /// Size of the file and of its used pages, as of the last commit.
+    /// Size of the file, and of the pages that the last commit uses. A defragmentation shrinks the file to about the second, or less.
+    ///
+    /// Pages that the last commit has freed, or that are kept for older views, do not count as in use. In etcd they do until a later
+    /// commit, which a full database does not get.
     #[must_use]
     pub fn size(&self) -> Size {
-        let stats = self.shared.state.read().tree.stats();
-        Size { total_bytes: stats.size_bytes, in_use_bytes: stats.size_in_use_bytes() }
-    }
-
-    /// Size of the pages that the last commit uses. A defragmentation shrinks the file to about this size, or less.
-    ///
-    /// Unlike [`Size::in_use_bytes`], this leaves out pages that are kept for older views, or that the last commit has freed.
-    #[must_use]
-    pub fn live_bytes(&self) -> u64 {
-        live_bytes(&self.shared.state.read().tree)
+        let tree = &self.shared.state.read().tree;
+        Size { total_bytes: tree.stats().size_bytes, in_use_bytes: live_bytes(tree) }
     }
 
     /// Fails once a commit, or the last step of a defragmentation, has failed. The member must then stop: applied
@@ -145,7 +140,7 @@ impl Reader {
     }
 }
 
-/// See [`Reader::live_bytes`].
+/// See [`Reader::size`].
 pub(crate) fn live_bytes(tree: &bolt::ReadTx) -> u64 {
     let stats = tree.stats();
     stats.size_in_use_bytes().saturating_sub(stats.pending_pages * u64::from(stats.page_size))

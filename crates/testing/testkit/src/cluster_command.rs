@@ -76,6 +76,9 @@ enum Run {
         /// Operations for each pairing.
         #[arg(long, default_value_t = 50_000)]
         operations: u64,
+        /// Several users send them, while their permissions change. Needs the newest patch releases of etcd.
+        #[arg(long)]
+        users: bool,
     },
     /// A member falls behind and catches up by a snapshot.
     Snapshot {
@@ -195,10 +198,11 @@ async fn run_in(arguments: &Arguments, seed: u64, folder: &Path) -> Result<()> {
             let report = soak::run(&setup, std::time::Duration::from_secs(*seconds)).await?;
             println!("seed {seed}: {report:#?}");
         }
-        Run::Pairs { kinds, operations } => {
+        Run::Pairs { kinds, operations, users } => {
             for (number, (leader, follower)) in pairings(kinds)?.into_iter().enumerate() {
                 let label = format!("{} leads, {} follow", leader.label, follower.label);
-                let config = pairs::Config { leader, follower, operations: *operations };
+                let config =
+                    pairs::Config { leader, follower, operations: *operations, has_users: *users };
                 let report = pairs::run(&setup.below(&number.to_string()), &config).await;
                 println!("seed {seed}: {label}: {:?}", report.with_context(|| label.clone())?);
             }

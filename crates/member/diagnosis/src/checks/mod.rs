@@ -239,6 +239,7 @@ pub enum Check {
     Fragmentation,
     Plaintext,
     SharedCa,
+    Role,
     AuditLog,
     BackupProblem,
     StaleBackup,
@@ -275,6 +276,7 @@ impl Check {
             Self::TlsFile => "tls-file",
             Self::Plaintext => "plaintext",
             Self::SharedCa => "shared-ca",
+            Self::Role => "role",
             Self::BackupProblem => "backup-problem",
             Self::StaleBackup => "stale-backup",
             Self::VersionMix => "version-mix",
@@ -303,7 +305,7 @@ impl Check {
             Self::Plaintext => "start/enable-tls.md",
             Self::AuditLog => "reference/audit.md",
             Self::BackupProblem | Self::StaleBackup => "tasks/check-backups.md",
-            Self::VersionMix => "reference/versions.md",
+            Self::VersionMix | Self::Role => "reference/versions.md",
             Self::DifferentSettings => "tasks/change-setting.md",
         }
     }

@@ -1,4 +1,4 @@
-//! Checks of certificates and versions.
+//! Checks of certificates, roles and versions.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,39 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     }
     plaintext(cluster, out);
     shared_ca(cluster, out);
+    roles(cluster, out);
     versions(cluster, out);
+}
+
+fn roles(cluster: &Cluster, out: &mut Diagnosis) {
+    let has_etcd = cluster.known().any(|(_, facts)| !facts.is_retcd);
+    let mut report = |roles: BTreeSet<&String>, summary: &str, evidence: &str, advice| {
+        for role in roles {
+            out.found(Problem {
+                check: Check::Role,
+                severity: Warning,
+                member: None,
+                summary: format!("the role {role:?} {summary}"),
+                evidence: evidence.to_owned(),
+                advice,
+                command: cluster.etcdctl(None, &["role", "get", "--", role]),
+            });
+        }
+    };
+    report(
+        cluster.known().flat_map(|(_, facts)| &facts.roles_with_ineffective_grants).collect(),
+        "may allow more than was last granted",
+        "it has one range twice, with different permissions, and both count",
+        "Revoke that range, and grant the permission that it should have. To see the ranges",
+    );
+    if has_etcd {
+        report(
+            cluster.known().flat_map(|(_, facts)| &facts.roles_with_uncertain_order).collect(),
+            "can come to differ between etcd and retcd",
+            "it has more than 12 permissions, of which several start at the same key",
+            "Until all members run retcd, change it only through one that does. To see it",
+        );
+    }
 }
 
 fn plaintext(cluster: &Cluster, out: &mut Diagnosis) {

@@ -418,6 +418,19 @@ fn member_with_auto_join_is_reset_if_damaged_and_only_started_if_down() {
 }
 
 #[test]
+fn ineffective_grant_is_a_problem_and_an_uncertain_order_only_beside_etcd() {
+    let ineffective = findings(|facts| facts.roles_with_ineffective_grants = vec!["app".into()]);
+    assert_eq!(ineffective, ["role -"]);
+    let uncertain = |is_retcd| {
+        findings(|facts| {
+            (facts.roles_with_uncertain_order, facts.is_retcd) = (vec!["app".into()], is_retcd)
+        })
+    };
+    assert_eq!(uncertain(true), NONE);
+    assert_eq!(uncertain(false), ["role -"]);
+}
+
+#[test]
 fn shared_ca_is_a_problem_only_if_clients_are_restricted() {
     let with = |trusts_all_clients| {
         findings(|facts| {

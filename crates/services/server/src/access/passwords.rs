@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use auth::Login;
 use base64::Engine as _;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::BASE64_STANDARD;
 
 use super::hash_queue::HashQueue;
@@ -71,6 +72,15 @@ impl Passwords {
         encode(&bcrypt::hash_with_salt(password, COST_DEFAULT, salt).expect("the cost is valid"))
     }
 
+    /// Rewrites a hash that a client has computed, so that all members decode it alike. Unlike our state machine, etcd's accepts line
+    /// ends, as `base64` writes them, and stray bits in the last digit. Both refuse any other invalid text.
+    pub(crate) fn canonical(hash: String) -> String {
+        let lenient = GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true);
+        let decoded = GeneralPurpose::new(&base64::alphabet::STANDARD, lenient)
+            .decode(hash.replace(['\r', '\n'], ""));
+        decoded.map_or(hash, |bytes| BASE64_STANDARD.encode(bytes))
+    }
+
     /// Returns true if the password matches the user's hash.
     pub(crate) async fn verify(&self, password: String, login: &Login) -> bool {
         let hash = login.hash.clone();
@@ -109,6 +119,15 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+
+    #[test]
+    fn hash_that_only_go_would_decode_is_rewritten() {
+        for (given, expected) in
+            [("YWJj\r\nZA==\n", "YWJjZA=="), ("YR==", "YQ=="), ("YQ", "YQ"), ("", "")]
+        {
+            assert_eq!(Passwords::canonical(given.to_owned()), expected);
+        }
+    }
 
     fn login(hash: &[u8]) -> Login {
         Login { hash: Bytes::copy_from_slice(hash), revision: 1 }

@@ -378,7 +378,7 @@ impl Environment for MemberEnvironment {
             current_db_size_in_use = gotext::format_bytes(sizes.in_use_bytes),
             "finished scheduled compaction"
         );
-        if let Some(mvcc::RevisionHash { hash, revision, compact_revision }) = hash {
+        if let Some(mvcc::RevisionHash { hash, revision, compact_revision, .. }) = hash {
             tracing::info!(hash, revision, compact_revision, "storing new hash");
         }
         self.metrics.applying.compaction_finished(took);

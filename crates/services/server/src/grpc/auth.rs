@@ -5,8 +5,10 @@
 //! applied, the comparison is repeated.
 
 use auth::Answer;
+use auth::regrant::{Revocation, revocation_before};
 use backend::schema::auth::NAME_BYTES_MAX;
 use machine::Response as Applied;
+use proto::authpb::{Permission, permission};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse,
@@ -27,6 +29,7 @@ use tonic::{Code, Status};
 use super::call::Call;
 use super::status;
 use crate::access::{PasswordError, Passwords, TokenError};
+use crate::ops::peer_status;
 use crate::state::{Proposal, Server};
 
 /// Proposes a client's request, and returns the header of the response and the state machine's answer.
@@ -136,9 +139,10 @@ pub(super) async fn user_change_password(
     mut user: AuthUserChangePasswordRequest,
 ) -> Result<AuthUserChangePasswordResponse, Status> {
     let password = std::mem::take(&mut user.password);
-    if !password.is_empty() {
-        user.hashed_password = hash(call, password).await?;
-    }
+    user.hashed_password = match password.is_empty() {
+        true => Passwords::canonical(user.hashed_password),
+        false => hash(call, password).await?,
+    };
     let (header, _) = propose(call, Op::AuthUserChangePassword(user)).await?;
     Ok(AuthUserChangePasswordResponse { header })
 }
@@ -199,10 +203,36 @@ pub(super) async fn role_delete(
     Ok(AuthRoleDeleteResponse { header })
 }
 
+/// Revokes the range first, if the grant alone might not lower its permission: see [`auth::regrant`].
+async fn prepare_grant(call: &Call, role: &str, grant: &Permission) -> Result<(), Status> {
+    let server = call.server();
+    server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+    let is_needed = match revocation_before(server.access.rights().permissions_of(role), grant) {
+        Revocation::Needless => false,
+        Revocation::BesideEtcd => peer_status::may_run_etcd(server).await,
+        Revocation::Needed => true,
+    };
+    if !is_needed {
+        return Ok(());
+    }
+    let Permission { key, range_end, .. } = grant.clone();
+    let request = AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
+    match propose(call, Op::AuthRoleRevokePermission(request)).await {
+        // Another call has revoked it meanwhile.
+        Err(status) if status.message() == Error::PermissionNotGranted.message() => Ok(()),
+        revoked => revoked.map(drop),
+    }
+}
+
 pub(super) async fn role_grant_permission(
     call: &Call,
     request: AuthRoleGrantPermissionRequest,
 ) -> Result<AuthRoleGrantPermissionResponse, Status> {
+    if let Some(grant) = &request.perm {
+        // etcd stores it, and it grants nothing.
+        permission::Type::try_from(grant.perm_type).map_err(|_| Error::InvalidAuthMgmt)?;
+        prepare_grant(call, &request.name, grant).await?;
+    }
     let (header, _) = propose(call, Op::AuthRoleGrantPermission(request)).await?;
     Ok(AuthRoleGrantPermissionResponse { header })
 }

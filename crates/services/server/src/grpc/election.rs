@@ -111,7 +111,9 @@ async fn txn_if_leader(
     leader: &LeaderKey,
     op: proto::etcdserverpb::RequestOp,
 ) -> Result<TxnResponse, Status> {
-    let compare = vec![local_client::created_at(leader.key.clone(), leader.rev)];
+    // A missing key has the create revision 0, and no key has -1.
+    let created = if leader.rev == 0 { -1 } else { leader.rev };
+    let compare = vec![local_client::created_at(leader.key.clone(), created)];
     caller.txn(TxnRequest { compare, success: vec![op], failure: Vec::new() }).await
 }
 

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::call::Call;
 use super::messages::{RangeResult, TxnResult};
 use super::quick_reads::QuickRead;
-use super::{large_deletions, status, txn_ranges};
+use super::{large_deletions, status, txn_for_etcd, txn_ranges};
 use crate::observe::slow::RangeStats;
 use crate::state::{Proposal, Refusal, Server};
 
@@ -71,10 +71,11 @@ pub(super) async fn delete_range(
     Ok(DeleteRangeResponse { header: Some(call.server().header(answer.revision)), ..response })
 }
 
-pub(super) async fn txn(call: &mut Call, request: TxnRequest) -> Result<TxnResult, Status> {
+pub(super) async fn txn(call: &mut Call, mut request: TxnRequest) -> Result<TxnResult, Status> {
     if is_read_only(&request) {
         return read_only_txn(call, &request).await;
     }
+    txn_for_etcd::prepare(call.server(), &mut request).await?;
     for delete in large_deletions::ranges(&request) {
         // Boxed, so that other transactions do not pay for the size of this future.
         Box::pin(large_deletions::check(call, delete)).await?;
@@ -169,10 +170,11 @@ pub(super) fn is_read_only(request: &TxnRequest) -> bool {
     operations(request).all(|op| matches!(op.request, Some(TxnOp::RequestRange(_))))
 }
 
-/// Returns true if all ranges are serializable, or if there are none.
+/// Returns true if the client has asked for that in every range. Unlike in etcd, comparisons without any range are linearizable.
 fn is_serializable(request: &TxnRequest) -> bool {
-    operations(request)
-        .all(|op| matches!(&op.request, Some(TxnOp::RequestRange(range)) if range.serializable))
+    (request.compare.is_empty() || operations(request).next().is_some())
+        && operations(request)
+            .all(|op| matches!(&op.request, Some(TxnOp::RequestRange(range)) if range.serializable))
 }
 
 fn operations(request: &TxnRequest) -> impl Iterator<Item = &RequestOp> {

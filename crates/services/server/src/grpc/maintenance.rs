@@ -110,11 +110,12 @@ async fn execute_downgrade(
         DowngradeAction::Validate => return downgrade::validate(server, target).await,
         DowngradeAction::Enable => downgrade::enable(server, target).await?,
         DowngradeAction::Cancel => match downgrade::cancel(server).await {
-            Ok(()) => {}
-            Err(error) if !server.local.version.downgrade_ignores_cancel_errors() => {
-                return Err(error);
+            Err(error @ DowngradeError::NotInProgress)
+                if server.local.version.downgrade_cancel_is_idempotent() =>
+            {
+                tracing::warn!(%error, "failed to cancel downgrade");
             }
-            Err(error) => tracing::warn!(%error, "failed to cancel downgrade"),
+            cancelled => cancelled?,
         },
     }
     downgrade::cluster_version(server)

@@ -15,6 +15,8 @@ mod candidate;
 mod cluster;
 mod deadline;
 mod election;
+#[cfg(test)]
+mod faults_of_etcd;
 mod grpc_go_errors;
 mod health;
 mod keys;
@@ -37,6 +39,7 @@ mod response;
 mod services;
 mod stall_guard;
 mod status;
+mod txn_for_etcd;
 mod txn_ranges;
 mod watch;
 

@@ -4,17 +4,14 @@
 //! All pages show one revision: the requested one, or the current one when the first page is read. Only the last page has the
 //! header, `count` and `more`.
 //!
-//! With a sort target but no sort order, each page is sorted on its own. A result that fits one page equals the response of
-//! `Range`.
-//!
-//! If a compaction overtakes the stream, the remaining pages come from a list of its rows that is made at the start
-//! ([`mvcc::ListedRange`]). Only a stream with another sort target than the key then fails, as every stream does in etcd.
+//! The rows of the response are listed at the start ([`mvcc::ListedRange`]). The pages come from that list if they are sorted by
+//! anything but the key, or once a compaction has overtaken the stream.
 //!
 //! If the client requires a leader (metadata `hasleader`), the stream ends when the member has had none for some time.
 //!
-//! Upstream: `RangeStream` in `server/etcdserver/v3_server.go` (3.7). There are two more differences. After a page that is not
-//! sorted by key, the next page begins after its greatest key; etcd continues after the key that happens to be last. A stream
-//! of keys without values also ends when the leader is lost; etcd checks that only while it reads values.
+//! Upstream: `RangeStream` in `server/etcdserver/v3_server.go` (3.7). etcd sorts each page on its own, and ends a
+//! stream that a compaction overtakes. Here a stream of keys without values also ends when the leader is lost; etcd checks that only while
+//! it reads values.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -87,7 +84,7 @@ pub(super) async fn start(call: &Call, request: RangeRequest) -> Result<Body, St
     }
     let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
     let mut pages = Pages::new(server, identity.as_ref(), request).map_err(status::of_auth)?;
-    pages.list(call).await;
+    pages.list(call).await?;
     let pages = Box::pin(call.services().quick_reads().clone().stream(pages));
     Ok(response::of_raw_stream(Guarded { pages: Some(pages), guard, _span: span }))
 }
@@ -104,10 +101,8 @@ struct Pages {
     server: Arc<Server>,
     /// Auth revision of the permissions that allowed the read; `None` while authentication is off.
     rights_at: Option<u64>,
-    /// The part of the range that is still to be read, in key order. From the second page on, its revision is fixed.
+    /// The part of the range that is still to be read. From the second page on, its revision is fixed.
     rest: RangeRequest,
-    /// Sort target of each page.
-    sort_target: SortTarget,
     /// Key-value pairs left of the request's limit; `None` if there is no limit.
     wanted: Option<i64>,
     /// Maximum number of pairs in the next page.
@@ -135,7 +130,7 @@ struct Guarded<S> {
 #[derive(Debug)]
 struct Listed {
     rows: mvcc::ListedRange,
-    /// Whether a compaction has overtaken the stream, so that its pages come from `rows`.
+    /// Whether the pages come from `rows`.
     is_used: bool,
     _reservation: Option<memory::Reservation>,
     _aging: response::Aging,
@@ -154,13 +149,10 @@ impl Pages {
             rights_at = Some(rights.revision());
         }
         let wanted = (request.limit > 0).then_some(request.limit);
-        let sort_target = request.sort_target();
-        let rest = RangeRequest { sort_target: SortTarget::Key.into(), ..request };
         Ok(Self {
             server: Arc::clone(server),
             rights_at,
-            rest,
-            sort_target,
+            rest: request,
             wanted,
             page_keys: FIRST_KEYS,
             sent: 0,
@@ -171,17 +163,19 @@ impl Pages {
         })
     }
 
-    /// Lists the rows, which fixes the revision. If that fails, the stream goes on without a list: its first page reports the error of
-    /// a request that cannot be read.
-    async fn list(&mut self, call: &Call) {
+    /// Lists the rows, which fixes the revision. If that fails, a stream in key order goes on without a list: its first page reports the
+    /// error of a request that cannot be read.
+    async fn list(&mut self, call: &Call) -> Result<(), Status> {
         let request = &self.rest;
-        if request.count_only || request.range_end.is_empty() || self.sort_target != SortTarget::Key
-        {
-            return;
+        if request.count_only || request.range_end.is_empty() {
+            return Ok(());
         }
+        let is_used = request.sort_target() != SortTarget::Key;
         let (quick, large) = (mvcc::Reader::list_range_if_quick, mvcc::Reader::list_range);
-        let Ok((rows, mut reservation)) = kv::read_store(call, request, quick, large).await else {
-            return;
+        let (rows, mut reservation) = match kv::read_store(call, request, quick, large).await {
+            Ok(listed) => listed,
+            Err(status) if is_used => return Err(status),
+            Err(_) => return Ok(()),
         };
         if let Some(reservation) = &mut reservation {
             reservation.shrink_to(rows.held_bytes());
@@ -191,8 +185,8 @@ impl Pages {
             self.rest.revision = rows.revision();
         }
         let aging = response::Aging::start(rows.retention());
-        self.listed =
-            Some(Listed { rows, is_used: false, _reservation: reservation, _aging: aging });
+        self.listed = Some(Listed { rows, is_used, _reservation: reservation, _aging: aging });
+        Ok(())
     }
 
     /// Reads the next page.
@@ -247,7 +241,9 @@ impl Pages {
         }
         let more = page.more;
         self.is_over = self.rest.count_only || !more || self.wanted == Some(0);
-        let page = self.sort(page)?;
+        if more {
+            self.go_on_after(&page.kvs);
+        }
         if !self.is_over {
             let kvs = page.kvs.into_encoded();
             self.resize(kvs.len());
@@ -266,30 +262,6 @@ impl Pages {
         };
         let page = mvcc::EncodedRange { count, ..page };
         Ok(page.encode(&server.header(first_seen)))
-    }
-
-    /// Moves the start of the next page behind this page. If a sort target is set, reads this page again in that order.
-    fn sort(&mut self, page: mvcc::EncodedRange) -> Result<mvcc::EncodedRange, mvcc::Error> {
-        let key = self.rest.key.clone();
-        if page.more {
-            self.go_on_after(&page.kvs);
-        }
-        if self.sort_target == SortTarget::Key || page.kvs.is_empty() {
-            return Ok(page);
-        }
-        let sort_target = self.sort_target.into();
-        let mut again = RangeRequest { key, sort_target, ..self.rest.clone() };
-        let is_first = usize::try_from(self.sent) == Ok(page.kvs.len());
-        // If the response has a single page, it is sorted before the limit is applied, as in `Range`. Otherwise the sorted
-        // page must contain exactly the keys of this page.
-        if !(is_first && self.is_over) {
-            again.limit = 0;
-            if page.more {
-                again.range_end = self.rest.key.clone();
-            }
-        }
-        let kvs = self.server.storage.store.range_page(&again)?.kvs;
-        Ok(mvcc::EncodedRange { kvs, ..page })
     }
 
     /// Starts the next page behind the last key of this page.

@@ -447,7 +447,9 @@ impl<'a> Newcomer<'a> {
     ) -> Result<(Change, machine::Version), Wait> {
         let mut running = self.config.clone();
         running.initial_cluster.retain(|(name, _)| cluster.running.contains(name));
-        let version = joining::ask_version(&running, self.requests.peer_client()).await;
+        let client = self.requests.peer_client();
+        let current = joining::find_current_peer(&running, client).await;
+        let version = joining::ask_version(&running, client, current).await;
         let version = version.map_err(|error| Wait::Refused(error.to_string()))?;
         let learners_max = if version.has_learners_max() { self.joiner.learners_max } else { 1 };
         let dials = self.dials.borrow().recent(self.rounds.begun.elapsed());

@@ -102,8 +102,9 @@ pub(crate) async fn ask_members(
         }
         ClusterState::New => Ok(None),
         ClusterState::Existing => {
-            let (cluster_id, member_id, members) = join(config, &client).await?;
-            let version = ask_version(config, &client).await?;
+            let current = find_current_peer(config, &client).await;
+            let (cluster_id, member_id, members) = join(config, &client, current).await?;
+            let version = ask_version(config, &client, current).await?;
             Ok(Some(Joining { cluster_id, member_id, members, version }))
         }
     }
@@ -183,46 +184,70 @@ fn has_run(
     urls.into_iter().map(ask).collect::<FuturesUnordered<_>>().filter_map(ready)
 }
 
+/// A member that has just made a linearizable read, so it knows all earlier membership changes.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CurrentPeer<'a> {
+    url: &'a Url,
+    is_downgrading: bool,
+}
+
+/// Asks whether a downgrade is enabled, which is the only linearizable question of the peer port. Returns `None` without a quorum, as when
+/// this member is the second voter.
+pub(super) async fn find_current_peer<'a>(
+    config: &'a Config,
+    client: &PeerClient,
+) -> Option<CurrentPeer<'a>> {
+    for url in other_urls(config) {
+        if let Ok(answer) = client.get(&url.to_string(), "/downgrade/enabled", JOIN_LIMIT).await
+            && answer.status == StatusCode::OK
+        {
+            return Some(CurrentPeer { url, is_downgrading: answer.body.trim_ascii() == b"true" });
+        }
+    }
+    None
+}
+
 /// Returns the id of the cluster, the id of this member, and all members.
+///
+/// Another list than that of the `current` peer may lack this member, or still have its predecessor. etcd trusts the first that it gets.
 async fn join(
     config: &Config,
     client: &PeerClient,
+    current: Option<CurrentPeer<'_>>,
 ) -> Result<(ClusterId, MemberId, Vec<MemberRow>), JoinError> {
-    for url in other_urls(config) {
-        if let Some((cluster_id, members)) = members_of(client, url, JOIN_LIMIT).await {
-            let lookup = |host: String, port| async move {
-                dial::resolve(&host, port).await.map_err(|error| error.to_string())
-            };
-            let (name, entries) = (&config.name, &config.initial_cluster);
-            let member_id =
-                matching::own_id(name, entries, &members, RESOLVE_LIMIT, lookup).await?;
-            return Ok((cluster_id, MemberId(member_id), members));
+    let mut failure = JoinError::NoAnswer;
+    let current = current.map(|peer| peer.url);
+    for url in current.into_iter().chain(other_urls(config)) {
+        let Some((cluster_id, members)) = members_of(client, url, JOIN_LIMIT).await else {
+            continue;
+        };
+        let lookup = |host: String, port| async move {
+            dial::resolve(&host, port).await.map_err(|error| error.to_string())
+        };
+        let (name, entries) = (&config.name, &config.initial_cluster);
+        match matching::own_id(name, entries, &members, RESOLVE_LIMIT, lookup).await {
+            Ok(id) => return Ok((cluster_id, MemberId(id), members)),
+            Err(error) if Some(url) == current => return Err(error),
+            Err(error) => failure = error,
         }
     }
-    Err(JoinError::NoAnswer)
+    Err(failure)
 }
 
 /// Chooses the etcd version to emulate in the cluster that this member joins.
 pub(super) async fn ask_version(
     config: &Config,
     client: &PeerClient,
+    current: Option<CurrentPeer<'_>>,
 ) -> Result<Version, JoinError> {
     let mut clusters = Vec::new();
-    let mut is_downgrading = None;
     for url in other_urls(config) {
-        let url = url.to_string();
-        if let Ok(answer) = client.get(&url, "/version", JOIN_LIMIT).await {
+        if let Ok(answer) = client.get(&url.to_string(), "/version", JOIN_LIMIT).await {
             clusters.extend(expected_version(&answer.body, config.emulated_version));
         }
-        // This answer is linearizable, so one is enough.
-        if is_downgrading.is_none()
-            && let Ok(answer) = client.get(&url, "/downgrade/enabled", JOIN_LIMIT).await
-            && answer.status == StatusCode::OK
-        {
-            is_downgrading = Some(answer.body.trim_ascii() == b"true");
-        }
     }
-    choose_version(&clusters, is_downgrading.unwrap_or(false), config.emulated_version)
+    let is_downgrading = current.is_some_and(|peer| peer.is_downgrading);
+    choose_version(&clusters, is_downgrading, config.emulated_version)
 }
 
 /// Returns the cluster version in a response to `/version`. An undecided cluster is going to get the lowest version of its members, so
@@ -265,6 +290,8 @@ fn choose_version(
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
     const V3_5: Version = Version::EMULATED[0];
@@ -282,6 +309,49 @@ mod tests {
         match expected {
             Ok(version) => assert_eq!(chosen, Ok(version)),
             Err(text) => assert!(chosen.as_ref().is_err_and(|e| e.contains(text)), "{chosen:?}"),
+        }
+    }
+
+    /// Starts a peer that lists the members 1 and 2, and this member under the ID `own`, if at all.
+    fn peer(listener: tokio::net::TcpListener, urls: &[Url], own: Option<u64>, has_quorum: bool) {
+        let ids = [1, 2].into_iter().chain(own);
+        let rows = ids
+            .zip(urls)
+            .map(|(id, url)| serde_json::json!({ "id": id, "peerURLs": [url.to_string()] }));
+        let members = serde_json::Value::from_iter(rows).to_string();
+        tokio::spawn(async move {
+            while let Ok((mut socket, _)) = listener.accept().await {
+                let mut request = [0; 1024];
+                let len = socket.read(&mut request).await.unwrap();
+                let (status, body) = match request[..len].starts_with(b"GET /members") {
+                    true => (200, members.as_str()),
+                    false => (if has_quorum { 200 } else { 500 }, "false"),
+                };
+                let head =
+                    format!("HTTP/1.1 {status} X\r\nX-Etcd-Cluster-ID: c1\r\nConnection: close");
+                socket.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await.unwrap();
+            }
+        });
+    }
+
+    #[tokio::test]
+    async fn member_join_does_not_trust_an_old_list() {
+        // The first peer lacks this member, or still has its predecessor 3.
+        for (old, has_quorum) in [(None, false), (None, true), (Some(3), true)] {
+            let bind = || tokio::net::TcpListener::bind("127.0.0.1:0");
+            let listeners = [bind().await.unwrap(), bind().await.unwrap(), bind().await.unwrap()];
+            let urls = listeners
+                .each_ref()
+                .map(|it| Url::parse(&format!("http://{}", it.local_addr().unwrap())).unwrap());
+            let [first, second, _own] = listeners;
+            peer(first, &urls, old, false);
+            peer(second, &urls, Some(4), has_quorum);
+            let entries =
+                ["a", "b", "default"].map(str::to_owned).into_iter().zip(urls.map(|url| vec![url]));
+            let config = Config { initial_cluster: entries.collect(), ..Config::new("unused") };
+            let client = PeerClient::new(Dialler::new(JOIN_LIMIT, None));
+            let current = find_current_peer(&config, &client).await;
+            assert_eq!(join(&config, &client, current).await.unwrap().1, MemberId(4));
         }
     }
 

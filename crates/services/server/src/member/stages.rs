@@ -307,6 +307,7 @@ fn new_server(
         jobs: Default::default(),
         client_tasks: Arc::default(),
         lock_calls: Default::default(),
+        runs_retcd: Default::default(),
         runtime: Arc::new(RuntimeConfig::new(&config)),
         rate_limits: Default::default(),
         audit: Arc::new(Audit::new(local.member_id)),

@@ -20,9 +20,11 @@ pub(crate) async fn execute(
     let action =
         AlarmAction::try_from(request.action).map_err(|_| MaintenanceError::UnknownAlarmAction)?;
     let is_known = AlarmType::try_from(request.alarm).is_ok();
+    let cluster = server.cluster.get().membership.version();
     if !is_known
         && action == AlarmAction::Activate
-        && !server.local.version.accepts_unknown_alarms()
+        && !(server.local.version.accepts_unknown_alarms()
+            && cluster.is_some_and(Version::accepts_unknown_alarms))
     {
         return Err(MaintenanceError::UnknownAlarmType);
     }

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Instant, UNIX_EPOCH};
 
+use auth::regrant;
 use config::flag::Agreement;
 use config::shared;
 use diagnosis::{Backups, Build, Facts, MemberInfo, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS};
@@ -34,6 +35,8 @@ pub(crate) async fn collect_for_peers(server: &Arc<Server>) -> Facts {
     {
         "only its client port shows the error".clone_into(error);
     }
+    facts.roles_with_ineffective_grants.clear();
+    facts.roles_with_uncertain_order.clear();
     facts
 }
 
@@ -92,8 +95,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         },
         keys: Some(store.key_count() as u64),
         db_bytes: Some(now.size.total_bytes),
-        // The usual figure includes what a compaction has freed until the next write, and a full database takes none.
-        db_in_use_bytes: Some(server.storage.backend.live_bytes()),
+        db_in_use_bytes: Some(now.size.in_use_bytes),
         alarms: Some(alarms.collect()),
         damage: damaged.map(|(name, _)| name).chain(quarantined).map(str::to_owned).collect(),
         wants_repair: status.wants_repair,
@@ -124,6 +126,14 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         has_hmac_key: server.access.tokens().signing().is_some_and(|(_, is_hmac)| is_hmac),
         plaintext_flags: ::config::listeners::plaintext_flags(&server.config),
         shared_ca: tls.shared_ca,
+        roles_with_ineffective_grants: server
+            .access
+            .rights()
+            .roles_where(regrant::has_ineffective_grant),
+        roles_with_uncertain_order: server
+            .access
+            .rights()
+            .roles_where(regrant::has_uncertain_order),
         trusts_all_clients: clients::are_all_trusted(server),
         serves_only_kubernetes,
         unknown_peers: peers::unknown(server),

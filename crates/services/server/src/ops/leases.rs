@@ -71,17 +71,29 @@ pub(crate) async fn grant(
     mut credentials: Credentials,
     mut request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, LeaseError> {
-    while request.id == 0 {
-        // The generated ID is positive, and never 0.
-        request.id = i64::try_from(server.pipeline.ids.next() & 0x7fff_ffff_ffff_ffff).unwrap_or(0);
+    let is_generated = request.id == 0;
+    if is_generated {
+        request.id = positive_id(server.pipeline.ids.next());
     }
     let _span = traces::lease_grant(&mut credentials.span, &request);
-    let proposal = Proposal::of_client(&credentials, Op::LeaseGrant(request));
-    let answer = server.raft.propose(proposal).await?;
+    let answer = loop {
+        match server.raft.propose(Proposal::of_client(&credentials, Op::LeaseGrant(request))).await
+        {
+            // Members whose IDs end alike count through the same lease IDs, so the next one may be taken too.
+            Err(Refusal::Request(RequestError::LeaseExists)) if is_generated => {
+                request.id = positive_id(rand::random());
+            }
+            answer => break answer?,
+        }
+    };
     let machine::Response::LeaseGrant(response) = answer.response else {
         return Err(LeaseError::UnexpectedResponse);
     };
     Ok(LeaseGrantResponse { header: Some(server.header(answer.revision)), ..response })
+}
+
+fn positive_id(bits: u64) -> i64 {
+    (bits.cast_signed() & i64::MAX).max(1)
 }
 
 /// Revokes a lease for a client, and deletes its keys. The state machine checks that the client may write them.

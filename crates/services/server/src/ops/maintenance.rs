@@ -96,12 +96,21 @@ pub(crate) async fn hash(server: &Server) -> Result<HashResponse, MaintenanceErr
 }
 
 /// Hashes the history of the keys up to a revision. Revision 0 means the current one.
+///
+/// A hash that depends on the progress of a compaction waits for its end, because etcd and scripts compare it nevertheless.
 pub(crate) async fn hash_kv(
     storage: &crate::state::Storage,
     revision: i64,
 ) -> Result<mvcc::HashKv, MaintenanceError> {
-    let store = storage.store.clone();
-    Ok(spawn_blocking(move || store.hash_kv(revision)).await??)
+    let mut compacted = storage.compacted.subscribe();
+    loop {
+        let (store, finished) = (storage.store.clone(), *compacted.borrow_and_update());
+        let found = spawn_blocking(move || store.hash_kv(revision)).await??;
+        if found.hashed.is_comparable || finished >= found.hashed.compact_revision {
+            return Ok(found);
+        }
+        compacted.changed().await.map_err(|_| Refusal::Stopped)?;
+    }
 }
 
 /// Transfers this member's leadership to a voter, and waits until that member leads.

@@ -29,10 +29,23 @@ pub(crate) async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
                 tracing::debug!(url, "another member responded to a status request");
             }
             PeerStatus::Unreachable => {}
-            status @ (PeerStatus::Known(_) | PeerStatus::Unsupported) => return status,
+            status @ (PeerStatus::Known(_) | PeerStatus::Unsupported) => {
+                server.runs_retcd.lock().insert(member.id, status.known().is_some());
+                return status;
+            }
         }
     }
     PeerStatus::Unreachable
+}
+
+/// Returns false if every other member runs retcd. Those that are connected are asked. One that is down counts as what it ran last, and as
+/// etcd if it has not responded since this member's start.
+pub(crate) async fn may_run_etcd(server: &Server) -> bool {
+    let members = server.other_members();
+    let connected = members.iter().filter(|member| server.peers.active_since(member.id).is_some());
+    join_all(connected.map(|member| fetch_one(server, member))).await;
+    let runs_retcd = server.runs_retcd.lock();
+    members.iter().any(|member| runs_retcd.get(&member.id) != Some(&true))
 }
 
 /// Asks the other members for their versions; `None` for a member that does not respond.

@@ -105,6 +105,8 @@ pub(crate) struct Server {
     pub(crate) client_tasks: Arc<ClientTasks>,
     /// Each `Lock` or `Campaign` call holds a receiver until it has its turn, or has left the queue.
     pub(crate) lock_calls: watch::Sender<()>,
+    /// Whether each other member ran retcd when it last responded to a status request, by its ID.
+    pub(crate) runs_retcd: locks::Mutex<std::collections::BTreeMap<u64, bool>>,
 }
 
 impl Server {

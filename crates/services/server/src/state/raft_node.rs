@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use machine::{Answer, RequestError, Restriction, quota};
+use machine::{Answer, RequestError, quota};
 use prost::Message as _;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
@@ -228,17 +228,19 @@ impl RaftNode {
         };
         let op = proposal.op;
         // A full volume delays commits, which must not delay the refusal.
-        let _permit = match self.alarm_forbids(&op) {
-            true => None,
-            false => self.hold_back(&op, self.config.request_timeout()).await?,
+        let cost_bytes = quota::request_cost(&op);
+        let _permit = match self.check_alarms(cost_bytes) {
+            Err(_) => None,
+            Ok(()) => self.hold_back(&op, self.config.request_timeout()).await?,
         };
         // The alarm may have been raised meanwhile.
-        let is_forbidden = self.alarm_forbids(&op);
+        let is_forbidden = self.check_alarms(cost_bytes).is_err();
         let request_id = self.pipeline.ids.next();
         let (request, data) = self.encode(request_id, identity, op)?;
         if is_forbidden {
-            // Boxed, so that other proposals do not pay for the size of this future.
-            Box::pin(self.check_alarm()).await?;
+            // This member may not have applied the entry that disarms it. Boxed, so that other proposals do not pay for this future.
+            Box::pin(self.linearizable()).await?;
+            self.check_alarms(cost_bytes)?;
         }
         // As in etcd, a proposal also counts as failed if its client goes away before the outcome.
         let failure_guard = FailureGuard { metrics: Some(&self.metrics) };
@@ -310,20 +312,11 @@ impl RaftNode {
         Err(refusal)
     }
 
-    fn alarm_forbids(&self, op: &Op) -> bool {
-        self.is_out_of_space() && quota::request_cost(op).is_some_and(|bytes| bytes > 0)
-    }
-
-    fn is_out_of_space(&self) -> bool {
-        self.pipeline.cluster.get().alarms.restriction() == Restriction::NoSpace
-    }
-
-    /// Refuses a write during a NOSPACE alarm. The state machine would do so too, but clients that keep trying would fill the WAL of
-    /// every member.
-    async fn check_alarm(&self) -> Result<(), Refusal> {
-        // This member may not have applied the entry that disarms it.
-        self.linearizable().await?;
-        if self.is_out_of_space() { Err(RequestError::NoSpace.into()) } else { Ok(()) }
+    /// Refuses a request for keys or leases that an alarm forbids. The state machine would do so too, but clients that keep trying would
+    /// fill the WAL of every member. And with both alarms, etcd 3.5 may execute it.
+    fn check_alarms(&self, cost_bytes: Option<u64>) -> Result<(), RequestError> {
+        let restriction = self.pipeline.cluster.get().alarms.restriction();
+        cost_bytes.map_or(Ok(()), |bytes| restriction.check(bytes))
     }
 
     /// Returns the facts that explain the timeout of a proposal.

@@ -111,7 +111,7 @@ fn sample(server: &Server) -> Sample {
     let compacted = *storage.compacted.borrow();
     Sample {
         total_bytes: storage.backend.size().total_bytes,
-        live_bytes: storage.backend.live_bytes(),
+        live_bytes: storage.backend.size().in_use_bytes,
         quota_bytes: server.runtime.get().quota_bytes(),
         has_alarm: !server.cluster.get().alarms.list(AlarmType::Nospace.into()).is_empty(),
         compacted,

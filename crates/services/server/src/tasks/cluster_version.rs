@@ -16,7 +16,7 @@ use proto::membershippb::ClusterVersionSetRequest;
 use super::pre_3_5_members;
 use crate::ops;
 use crate::ops::peer_status;
-use crate::state::Server;
+use crate::state::{Proposal, Server};
 
 /// Interval at which the leader checks the members' versions.
 const EVERY: Duration = Duration::from_secs(4);
@@ -52,6 +52,8 @@ pub(crate) async fn settled(server: &Server) {
 
 /// Checks the members' versions once, and proposes a new cluster version if it has changed.
 pub(crate) async fn update(server: &Server) {
+    // The decision may be outdated by a later leader's, so it is dropped when this leadership ends.
+    let term = server.raft.status.term();
     let known = server.cluster.get();
     if known.membership.members().len() == 0 {
         // The entries that add the founding members are not applied yet.
@@ -76,7 +78,7 @@ pub(crate) async fn update(server: &Server) {
         }
         Some(from) => tracing::info!(%from, to = %next, "updating cluster version using {api} API"),
     }
-    if let Err(error) = server.raft.propose(op.into()).await {
+    if let Err(error) = server.raft.propose(Proposal::of_leader(term, op)).await {
         // The next check tries again.
         tracing::warn!(error = %error, "failed to update cluster version");
     }

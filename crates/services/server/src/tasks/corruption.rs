@@ -9,7 +9,7 @@
 //!   a majority, and in 3.5, it names member 0.
 //!
 //! Hashes are comparable only if they are of the same revision and the same compact revision. Other hashes are logged, and
-//! prove nothing.
+//! prove nothing. Unlike in etcd, neither do those of a compacted store without keys: see [`RevisionHash::is_comparable`].
 //!
 //! The answers are evaluated by functions without I/O: `differing`, `suspect` and `verdict`.
 //!
@@ -95,7 +95,9 @@ pub(crate) async fn check_at_start(
 fn differing(own: RevisionHash, peers: &[Peer]) -> usize {
     let mut differing = 0;
     for peer in peers {
-        let Some(hash) = peer.hash.filter(|hash| hash.hash != own.hash) else { continue };
+        let Some(hash) = peer.hash.filter(|hash| own.is_comparable && hash.hash != own.hash) else {
+            continue;
+        };
         let (remote_peer_id, local, remote) =
             (MemberId(peer.id), own.compact_revision, hash.compact_revision);
         if local == remote {
@@ -161,7 +163,7 @@ fn suspect(
     let (first, second) = (before.hashed, after.hashed);
     let is_same_question =
         first.revision == second.revision && first.compact_revision == second.compact_revision;
-    if is_same_question && first.hash != second.hash {
+    if is_same_question && first.is_comparable && first.hash != second.hash {
         tracing::warn!(
             revision = first.revision,
             hash_1 = first.hash,
@@ -187,7 +189,10 @@ fn suspect(
                 %remote_peer_id,
                 "compact revision from follower must be less than or equal to leader's"
             );
-        } else if hash.compact_revision == first.compact_revision && hash.hash != first.hash {
+        } else if first.is_comparable
+            && hash.compact_revision == first.compact_revision
+            && hash.hash != first.hash
+        {
             tracing::warn!(
                 compact_revision = first.compact_revision,
                 leader_hash = first.hash,
@@ -224,7 +229,7 @@ pub(crate) async fn watch_compactions(server: Arc<Server>) {
 pub(crate) async fn check_compactions(server: &Server, checked: &mut i64) {
     let mut count = 0_usize;
     for own in server.storage.store.compaction_hashes() {
-        if own.revision <= *checked {
+        if own.revision <= *checked || !own.is_comparable {
             continue;
         }
         let peers = ask(server, own.revision).await;

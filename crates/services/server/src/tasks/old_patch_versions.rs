@@ -22,7 +22,9 @@ pub(crate) async fn watch(server: Arc<Server>) {
     let mut seen = SeenVersions::default();
     let mut is_only_kubernetes = false;
     loop {
-        let versions = peer_status::versions(&server).await;
+        // The statuses tell `peer_status::may_run_etcd` what a member ran before it went down.
+        let (versions, _) =
+            tokio::join!(peer_status::versions(&server), peer_status::fetch(&server));
         if versions.iter().any(|(_, version)| version.and_then(Version::safe_upgrade).is_some())
             && let Some(verdict) = check_clients(&server).await
             && verdict != is_only_kubernetes

@@ -90,7 +90,7 @@ pub struct Hub {
     pub(super) lagging: Lagging,
     /// When streams report progress to idle watchers: due time and slot.
     ticks: BTreeSet<(Duration, u32)>,
-    /// Progress requests that wait for a revision to be published. The store had reached it when the request came.
+    /// Progress requests that wait for a revision to be published: the store's when the request came, or the start of a watcher.
     progress_at: BTreeSet<(i64, StreamId)>,
     ready: Vec<StreamId>,
     stats: Stats,
@@ -119,6 +119,10 @@ pub(super) struct Stream {
     is_ready: bool,
     progress_every: Duration,
     next_tick: Duration,
+    /// Whether a progress request waits for the lagging watchers, or for room in the queue.
+    owes_progress: bool,
+    /// The entry of [`Hub::progress_at`] that waits for the start revision of a watcher.
+    progress_at_start: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -131,7 +135,7 @@ pub(super) struct Watcher {
     pub(super) is_synced: bool,
     /// The next revision that the watcher needs.
     pub(super) next: i64,
-    /// The requested start revision; 0 means from now on.
+    /// The lowest revision that its progress may have: the requested start revision, or else that of its creation.
     start: i64,
     pub(super) options: EventOptions,
     wants_progress: bool,
@@ -229,6 +233,8 @@ impl Hub {
             is_ready: false,
             progress_every,
             next_tick,
+            owes_progress: false,
+            progress_at_start: None,
         };
         let slot = match self.free_streams.pop() {
             Some(slot) => slot,
@@ -251,6 +257,9 @@ impl Hub {
         let Some(stream) = self.stream_mut(id) else { return };
         let watchers: Vec<u32> = stream.watchers.values().filter_map(|slot| *slot).collect();
         let next_tick = stream.next_tick;
+        if let Some(start) = stream.progress_at_start {
+            self.progress_at.remove(&(start, id));
+        }
         for watcher in watchers {
             self.remove_watcher(watcher);
         }
@@ -310,7 +319,7 @@ impl Hub {
             place: 0,
             is_synced: false,
             next,
-            start: spec.start_revision,
+            start: if spec.start_revision == 0 { store_revision } else { spec.start_revision },
             options: EventOptions {
                 wants_previous: spec.wants_previous,
                 drops_puts: spec.drops_puts,
@@ -386,26 +395,44 @@ impl Hub {
         self.enqueue(stream_id.slot, message);
     }
 
-    /// Answers a progress request with one message for the whole stream if all its watchers are synced, and otherwise not
-    /// at all. The client may have seen `store_revision` already, so the answer waits until that revision is published.
+    /// Answers a progress request as soon as all watchers of the stream are synced. The client may have seen `store_revision` already, so
+    /// the answer also waits until that revision is published.
     pub fn request_progress(&mut self, stream_id: StreamId, store_revision: i64) {
         if store_revision > self.current {
             self.progress_at.insert((store_revision, stream_id));
+        } else if let Some(stream) = self.stream_mut(stream_id) {
+            stream.owes_progress = true;
+            self.send_owed_progress(stream_id.slot);
+        }
+    }
+
+    /// Sends one message for the whole stream. But a client resumes a watch after its last progress, so a watcher with a future start
+    /// revision gets none until the store has reached that. Meanwhile each of the others gets its own.
+    fn send_owed_progress(&mut self, slot: u32) {
+        let (current, entry) = (self.current, &mut self.streams[slot as usize]);
+        let stream_id = StreamId { slot, serial: entry.serial };
+        let Some(stream) = entry.stream.as_mut() else { return };
+        if !stream.owes_progress || !stream.lagging.is_empty() || !stream.has_room(&self.limits) {
             return;
         }
-        let (current, limits) = (self.current, self.limits);
-        let Some(stream) = self.stream(stream_id) else { return };
-        let mut watchers = stream.watchers.values().filter_map(|slot| *slot).peekable();
-        let can_tell = watchers.peek().is_some()
-            && stream.lagging.is_empty()
-            && stream.has_room(&limits)
-            && watchers
-                .all(|slot| self.watcher(slot).is_some_and(|watcher| watcher.start <= current));
-        if can_tell {
+        stream.owes_progress = false;
+        let watchers = || {
+            let slots = stream.watchers.values().flatten();
+            slots.filter_map(|slot| self.watchers[*slot as usize].as_ref())
+        };
+        let next_start = watchers().map(|watcher| watcher.start).filter(|at| *at > current).min();
+        let started = watchers().filter(|watcher| watcher.start <= current);
+        let ids: Vec<i64> = match next_start {
+            Some(_) => started.map(|watcher| watcher.id).collect(),
+            None => started.take(1).map(|_| NO_WATCH_ID).collect(),
+        };
+        if let Some(earlier) = std::mem::replace(&mut stream.progress_at_start, next_start) {
+            self.progress_at.remove(&(earlier, stream_id));
+        }
+        self.progress_at.extend(next_start.map(|start| (start, stream_id)));
+        for watch_id in ids {
             let body = Body::Progress;
-            let message =
-                Message { watch_id: NO_WATCH_ID, revision: current, may_fragment: false, body };
-            self.enqueue(stream_id.slot, message);
+            self.enqueue(slot, Message { watch_id, revision: current, may_fragment: false, body });
         }
     }
 
@@ -624,6 +651,7 @@ impl Hub {
                 }
             }
         }
+        self.send_owed_progress(id.slot);
         Some(message)
     }
 
@@ -772,6 +800,9 @@ impl Hub {
             watcher.next = next;
         }
         self.make_synced(slot);
+        if let Some(watcher) = self.watcher(slot) {
+            self.send_owed_progress(watcher.stream);
+        }
     }
 
     /// Removes a watcher from the lagging watchers.

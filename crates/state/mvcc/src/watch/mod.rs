@@ -30,7 +30,8 @@
 //! Upstream: server/mvcc/watchable_store.go, watcher_group.go, server/etcdserver/api/v3rpc/watch.go (3.5.30). Differs:
 //! - "victims" (etcd's watchers with a batch that did not fit) are ordinary lagging watchers;
 //! - a response from history also ends after [`Limits::message_bytes`], not only after 1000 revisions;
-//! - a watcher that was canceled by compaction does not delay the progress of its stream.
+//! - a watcher that was canceled by compaction does not delay the progress of its stream;
+//! - a progress request waits until it can be answered. etcd drops it (its issue 17507).
 
 mod catch_up;
 mod event;

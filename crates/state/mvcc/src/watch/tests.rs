@@ -387,7 +387,8 @@ fn watch_slow_stream_catches_up_without_delaying_others() {
             "0 r4 +k@4",
             "0 r5 +k@5",
             "0 r11 +k@6 +k@7 +k@8",
-            "0 r11 +k@9 +k@10 +k@11"
+            "0 r11 +k@9 +k@10 +k@11",
+            "-1 r11 progress"
         ]
     );
     assert_eq!(test.hub.stats().lagging, 0);
@@ -447,7 +448,7 @@ fn watch_catch_up_never_splits_a_revision() {
 }
 
 #[test]
-fn watch_progress_request_needs_all_watchers_synced() {
+fn watch_progress_request_is_answered_when_all_watchers_are_synced() {
     let mut test = TestHub::new();
     let stream = test.stream();
     test.request_progress(stream);
@@ -463,18 +464,36 @@ fn watch_progress_request_needs_all_watchers_synced() {
     test.request_progress(stream);
     assert_eq!(test.drain(stream), ["1 r2 created"]);
     test.catch_up();
-    test.request_progress(stream);
     assert_eq!(test.drain(stream), ["1 r2 +k@2", "-1 r2 progress"]);
-    // A watcher with a future start revision delays progress until the store reaches it.
+    // A watcher with a future start revision gets progress only when the store reaches it.
     test.create(
         stream,
         WatchCreateRequest { key: "x".into(), start_revision: 3, ..Default::default() },
     );
     test.request_progress(stream);
-    assert_eq!(test.drain(stream), ["2 r2 created"]);
+    assert_eq!(test.drain(stream), ["2 r2 created", "0 r2 progress", "1 r2 progress"]);
     test.write(&["+y"]);
-    test.request_progress(stream);
     assert_eq!(test.drain(stream), ["-1 r3 progress"]);
+    test.write(&["+y"]);
+    assert!(test.drain(stream).is_empty(), "it was answered");
+    // The lagging watcher leaves instead.
+    test.create(stream, watch_from("k", 2));
+    test.request_progress(stream);
+    test.hub.cancel(stream, 3, 4);
+    assert_eq!(test.drain(stream), ["3 r4 created", "3 r4 canceled", "-1 r4 progress"]);
+}
+
+#[test]
+fn watch_progress_is_never_older_than_the_creation_of_a_watcher() {
+    let mut test = TestHub::new();
+    let stream = test.stream();
+    test.watch(stream, "k");
+    test.hub.request_progress(stream, 2);
+    let request = WatchCreateRequest { key: "k".into(), ..Default::default() };
+    test.hub.create(stream, &WatchSpec::new(&request).unwrap(), 3);
+    test.write(&["+x"]);
+    test.write(&["+x"]);
+    assert_eq!(test.drain(stream), ["1 r3 created", "0 r2 progress", "-1 r3 progress"]);
 }
 
 /// A client may have the answer to a write, and ask for progress, before the events of the write are published.
@@ -811,11 +830,11 @@ fn watch_resync_serves_lagging_watchers_and_keeps_future_ones_waiting() {
     test.catch_up();
     test.hub.tick(MINUTE);
     test.request_progress(stream);
-    assert_eq!(test.drain(stream), ["0 r4 +k@2 -k@3 -k@4"]);
+    assert_eq!(test.drain(stream), ["0 r4 +k@2 -k@3 -k@4", "0 r4 progress"]);
     test.hub.cancel(stream, 0, 4);
     test.write(&["+k"]);
     test.write(&["+k"]);
-    assert_eq!(test.drain(stream), ["0 r4 canceled", "1 r6 +k@6"]);
+    assert_eq!(test.drain(stream), ["0 r4 canceled", "1 r6 +k@6", "1 r6 progress"]);
 }
 
 #[test]

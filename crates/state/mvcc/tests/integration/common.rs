@@ -226,17 +226,6 @@ impl Model {
             return Ok(RangeResponse { header, count, ..Default::default() });
         }
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-        let has_filter = [
-            request.min_mod_revision,
-            request.max_mod_revision,
-            request.min_create_revision,
-            request.max_create_revision,
-        ]
-        .iter()
-        .any(|bound| *bound != 0);
-        if request.sort_order == 0 && !has_filter {
-            kvs.truncate(limit.map_or(usize::MAX, |limit| limit.saturating_add(1)));
-        }
         kvs.retain(|pair| {
             (request.max_mod_revision == 0 || pair.mod_revision <= request.max_mod_revision)
                 && (request.min_mod_revision == 0 || pair.mod_revision >= request.min_mod_revision)

@@ -324,6 +324,7 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
                             hash: model.hash(&rows, revision, previous, true),
                             revision,
                             compact_revision: previous,
+                            is_comparable: previous < 0 || !model.state(revision).is_empty(),
                         });
                         scheduled.push((revision, hashed));
                         fixture.compactions.push(compaction);
@@ -350,20 +351,23 @@ fn run(steps: Vec<Step>) -> Result<(), TestCaseError> {
             Step::Hash(distance) => {
                 let revision = model.current - distance;
                 let got = fixture.reader.hash_kv(revision);
-                if let Some(hashed) = cached.iter().find(|hashed| hashed.revision == revision) {
+                if let Some(hashed) =
+                    cached.iter().find(|hashed| hashed.revision == revision && revision > 0)
+                {
                     prop_assert_eq!(got.expect("cached").hashed, *hashed);
                 } else if revision > model.current {
                     prop_assert_eq!(refused(&got.expect_err("future")), Refused::Future);
                 } else if revision > 0 && revision < model.compacted {
                     prop_assert_eq!(refused(&got.expect_err("compacted")), Refused::Compacted);
                 } else {
-                    let at = if revision == 0 { model.current } else { revision };
+                    let at = if revision <= 0 { model.current } else { revision };
                     // Hash the rows that exist: if no row would be kept, none is left out, so the hash shows the
                     // progress of the compaction (also in etcd).
                     let expected = RevisionHash {
                         hash: model.hash(&fixture.rows(), at, model.compacted, false),
                         revision: at,
                         compact_revision: model.compacted,
+                        is_comparable: model.compacted < 0 || !model.state(at).is_empty(),
                     };
                     let got = got.expect("rows are sound");
                     prop_assert_eq!(got.hashed, expected);

@@ -63,7 +63,7 @@ fn rewrite_between_commits_has_the_hash_of_a_database_without_one() {
         steps += 1;
     }
     assert!(steps > 10, "{steps} steps");
-    assert!(reader.size().total_bytes < other_reader.live_bytes() * 12 / 10);
+    assert!(reader.size().total_bytes < other_reader.size().in_use_bytes * 12 / 10);
     drop((writer, reader, rewrite));
     let (view, expected) = (backend::open_view(&dir, "db").unwrap(), other_reader.view());
     assert_eq!(view.hash(HashRule::EveryRow).unwrap(), expected.hash(HashRule::EveryRow).unwrap());
@@ -100,7 +100,7 @@ fn rewrite_that_finds_the_disk_full_changes_nothing() {
         drop(rewrite.end());
         assert_eq!(names(&disk.dir()), ["db"]);
         commit_rows(&mut writer, 1);
-        disk.set_capacity(Some(disk.used_bytes() + 3 * reader.live_bytes()));
+        disk.set_capacity(Some(disk.used_bytes() + 3 * reader.size().in_use_bytes));
         drop(defragment(&mut writer));
     }
 }

@@ -339,7 +339,7 @@ fn defragmentation_takes_the_space_of_the_wal_and_no_margin() {
         let disk = SimDisk::new();
         let mut member = start(&disk, &settings());
         assert!((0..400).all(|_| put(&mut member)));
-        let live_bytes = member.machine().writer().reader().live_bytes();
+        let live_bytes = member.machine().writer().reader().size().in_use_bytes;
         disk.set_capacity(Some(disk.used_bytes() + live_bytes - missing_segments * SEGMENT_BYTES));
         member.defragment().unwrap();
         work(&mut member, 500);

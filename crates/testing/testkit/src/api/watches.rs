@@ -17,7 +17,7 @@ use super::{Api, Refusal};
 
 /// Longest wait for each step. A working server needs far less.
 const DUE: Duration = Duration::from_secs(20);
-/// Interval between progress requests. They are repeated because a server does not answer while a watch of the stream
+/// Interval between progress requests. They are repeated because etcd does not answer while a watch of the stream
 /// is unsynced.
 const PROGRESS_RETRY: Duration = Duration::from_millis(50);
 /// Each key is put and deleted this many times, so that a watch that starts a few revisions in the future gets events too.

@@ -3,7 +3,7 @@
 //! Everything must be equal, except what etcd does not guarantee:
 //! - the raft term;
 //! - the order of keys with equal sort fields, and so which of them a limit cuts off;
-//! - authentication tokens;
+//! - authentication tokens, and the order of a role's permissions with the same key;
 //! - the order of alarms, of leases and of a lease's keys, and the remaining time of a lease.
 
 use proto::etcdserverpb as pb;
@@ -51,6 +51,10 @@ pub fn normalise_reply(
             response.alarms.sort_unstable_by_key(|alarm| (alarm.member_id, alarm.alarm));
         }
         (_, Response::Auth(AuthResponse::Authenticate(response))) => response.token.clear(),
+        (_, Response::Auth(AuthResponse::RoleGet(response))) => {
+            let same_key = response.perm.chunk_by_mut(|a, b| a.key == b.key);
+            same_key.for_each(|run| run.sort_by_key(|perm| perm.range_end.clone()));
+        }
         (_, Response::LeaseLeases(response)) => {
             response.leases.sort_unstable_by_key(|lease| lease.id)
         }

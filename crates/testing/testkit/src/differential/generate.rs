@@ -1,8 +1,8 @@
 //! Generates random requests on a small key space and few leases, so that operations collide.
 //!
 //! Many requests are invalid on purpose: empty keys, compacted or future revisions, unknown leases, duplicate keys and
-//! too many operations in a transaction. Requests that crash etcd 3.5 are not sent (an unknown sort target, and see
-//! `has_open_delete`); neither is an unknown sort order, which 3.5 ignores and 3.6 refuses.
+//! too many operations in a transaction. An unknown sort target crashes etcd 3.5, and it ignores an unknown sort order, so neither is
+//! sent. Requests for which etcd is known to be wrong are sent only where [`Generator::spares_etcd`] is off.
 
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
@@ -99,7 +99,9 @@ impl Known {
         let newest = self.compactions.iter().rev();
         let place = newest.clone().position(|(at, _)| *at == revision);
         place.is_none_or(|place| {
-            place < HASHES_CACHED
+            // For 0, etcd returns the hash of that compaction instead of the newest.
+            revision != 0
+                && place < HASHES_CACHED
                 && newest.clone().nth(place).is_some_and(|(_, is_certain)| *is_certain)
         })
     }
@@ -111,6 +113,9 @@ pub struct Generator {
     random: Random,
     value_bytes_max: usize,
     pub(crate) txn_ranges: TxnRanges,
+    /// Whether to leave out the requests that etcd answers wrongly, or that harm it. Turn it off for those that retcd receives in a
+    /// mixed cluster: it has to protect the other members.
+    pub(crate) spares_etcd: bool,
     /// Watches are created in one of this many draws; 0 for no watches.
     watches_one_in: u64,
     has_range_streams: bool,
@@ -136,6 +141,7 @@ impl Generator {
             random: Random::new(seed),
             value_bytes_max,
             txn_ranges,
+            spares_etcd: true,
             watches_one_in: 0,
             has_range_streams: false,
         }
@@ -183,6 +189,12 @@ impl Generator {
 
     fn write(&mut self, known: &Known) -> Request {
         match self.random.below(100) {
+            // An empty store has its own rules for hashes and compactions.
+            0 if self.random.one_in(2) => {
+                let (key, range_end) = ("\0".into(), "\0".into());
+                Request::DeleteRange(pb::DeleteRangeRequest { key, range_end, prev_kv: false })
+            }
+            1 if !self.spares_etcd => Request::Txn(self.delete_then_put()),
             0..=44 => Request::Put(self.put(true)),
             45..=57 => Request::DeleteRange(self.delete()),
             58..=88 => Request::Txn(self.whole_txn(known)),
@@ -250,6 +262,11 @@ impl Generator {
 
     fn hash_revision(&mut self, known: &Known) -> i64 {
         let revision = self.revision(known);
+        if !self.spares_etcd {
+            return revision;
+        }
+        // etcd hashes nothing at a negative revision.
+        let revision = revision.max(0);
         if self.random.one_in(4) && !known.compactions.is_empty() {
             let (at, _) = self.random.pick(&known.compactions);
             if known.is_hash_certain(at) {
@@ -275,6 +292,10 @@ impl Generator {
         if self.random.one_in(2) {
             request.sort_order = i32::try_from(self.random.below(3)).unwrap_or(0);
             request.sort_target = i32::try_from(self.random.below(5)).unwrap_or(0);
+        }
+        // Without an order, etcd applies the limit before it sorts.
+        if self.spares_etcd && request.sort_order == 0 && request.sort_target != 0 {
+            request.limit = request.limit.min(0);
         }
         request.keys_only = self.random.one_in(6);
         request.count_only = self.random.one_in(10);
@@ -408,13 +429,35 @@ impl Generator {
 
     fn whole_txn(&mut self, known: &Known) -> pb::TxnRequest {
         let mut txn = self.txn(known, 0);
-        if has_open_delete(&txn) {
+        if self.spares_etcd && has_open_delete(&txn) {
             clear_ignore_flags(&mut txn);
         }
         if self.txn_ranges == TxnRanges::Readable {
             correct_revisions(&mut txn, known);
         }
         txn
+    }
+
+    /// Deletes all keys from one on, and puts another.
+    fn delete_then_put(&mut self) -> pb::TxnRequest {
+        let delete = pb::DeleteRangeRequest { range_end: "\0".into(), ..self.delete() };
+        let put = pb::PutRequest {
+            key: self.key(),
+            ignore_value: self.random.one_in(2),
+            ..Default::default()
+        };
+        let ops = [Op::RequestDeleteRange(delete), Op::RequestPut(put)];
+        let success = ops.map(|op| pb::RequestOp { request: Some(op) }).into();
+        pb::TxnRequest { success, ..Default::default() }
+    }
+
+    /// A put that depends on the permission for any range, which may be reversed.
+    pub(super) fn put_after_comparison(&mut self) -> Request {
+        let compare =
+            pb::Compare { key: self.key(), range_end: self.range_end(), ..Default::default() };
+        let put = Op::RequestPut(pb::PutRequest { key: self.key(), ..Default::default() });
+        let ops = vec![pb::RequestOp { request: Some(put) }];
+        Request::Txn(pb::TxnRequest { compare: vec![compare], success: ops.clone(), failure: ops })
     }
 
     fn txn(&mut self, known: &Known, depth: u32) -> pb::TxnRequest {

@@ -24,7 +24,7 @@ mod compare;
 mod generate;
 mod quota;
 mod run;
-mod users;
+pub(crate) mod users;
 mod v2;
 
 pub use compare::{Tolerance, normalise_reply};

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use super::compare::{Tolerance, normalise_reply};
 use super::generate::{Generator, Known, TxnRanges};
-use super::users::{Caller, ROOT, Rules, Step, Users, token};
+use super::users::{Caller, Rules, Step, Users, token};
 use crate::api::{Api, Refusal, Request, Response};
 use crate::cluster::Kind;
 use crate::member::{Member, Options};
@@ -348,7 +348,7 @@ async fn drive(
         let calls: Vec<_> = burst
             .iter()
             .map(|step| {
-                let (api, request) = (side.api_as(&api, step.caller), step.request.clone());
+                let (api, request) = (step.caller.api(&api, &side.tokens), step.request.clone());
                 tokio::spawn(async move { api.call(request).await })
             })
             .collect();
@@ -392,24 +392,10 @@ impl Side {
         requests.into_iter().map(|request| Step { caller: Caller::NoToken, request }).collect()
     }
 
-    fn api_as(&self, api: &Api, caller: Caller) -> Api {
-        match caller {
-            Caller::NoToken => api.clone(),
-            Caller::BadToken => api.with_token(Some("WhereDoesThisCome.1")),
-            Caller::User(name) => api.with_token(self.tokens.get(name).map(String::as_str)),
-        }
-    }
-
-    /// A client that is logged in as root, if authentication is enabled. It needs a new token, because a change of the
-    /// password may have invalidated root's last one.
     async fn as_root(&self, api: &Api) -> Result<Api> {
-        let Some(users) = &self.users else { return Ok(api.clone()) };
-        match api.authenticate(ROOT, users.password(ROOT)).await {
-            Ok(token) => Ok(api.with_token(Some(&token))),
-            Err(refusal) if refusal.message.contains("authentication is not enabled") => {
-                Ok(api.clone())
-            }
-            Err(refusal) => bail!("authenticate as root: {refusal:?}"),
+        match &self.users {
+            Some(users) => users.as_root(api).await,
+            None => Ok(api.clone()),
         }
     }
 

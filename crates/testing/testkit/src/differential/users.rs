@@ -1,11 +1,11 @@
 //! Generates requests of several users, and changes of their permissions.
 //!
-//! There are few users, few roles, and permissions for few and overlapping ranges, so that about as many requests are
+//! There are few users and few roles. The permissions overlap, and one role has many. About as many requests are
 //! allowed as refused. Users have a token of the server that gets the request; some requests have no token, or an
 //! invalid one. Users, roles, passwords and authentication itself change meanwhile. For logins, the generator keeps the
 //! passwords that the users should have according to the responses so far.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use proto::authpb::{Permission, UserAddOptions};
@@ -14,14 +14,14 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::request_op::Request as Op;
 
 use super::generate::{Generator, Known};
-use crate::api::{AuthRequest, AuthResponse, Request, Response};
+use crate::api::{Api, AuthRequest, AuthResponse, Request, Response};
 use crate::random::Random;
 
 /// The user who may do everything.
-pub(super) const ROOT: &str = "root";
+pub(crate) const ROOT: &str = "root";
 
 const USERS: &[&str] = &[ROOT, "ann", "bob", "eve", ""];
-const ROLES: &[&str] = &[ROOT, "reader", "writer", "some", ""];
+const ROLES: &[&str] = &[ROOT, "reader", "writer", LARGE_ROLE, ""];
 const PASSWORDS: &[&str] = &["one", "two", ""];
 
 /// Ranges of permissions: adjacent, overlapping, open-ended, of a single key, and invalid.
@@ -35,6 +35,31 @@ const RANGES: &[(&[u8], &[u8])] = &[
     (b"\0", b"\0"),
     (b"", b"b"),
     (b"c", b"a"),
+];
+
+/// The role of `eve`. Go sorts more than 12 permissions in another way.
+const LARGE_ROLE: &str = "some";
+
+/// The ranges that it gets at the start, and again later. Many begin at the same key, and there are gaps between them.
+const MANY_RANGES: &[(&[u8], &[u8])] = &[
+    (b"b/2", b"b/3"),
+    (b"a", b""),
+    (b"e", b"f"),
+    (b"b/1", b""),
+    (b"a", b"aa"),
+    (b"cc", b""),
+    (b"b/2", b""),
+    (b"\xff", b"\0"),
+    (b"ab", b"b"),
+    (b"c", b"cc"),
+    (b"b/1", b"b/2"),
+    (b"e", b""),
+    (b"a", b"ab"),
+    (b"c", b"d"),
+    (b"\xff", b""),
+    (b"b/2", b"b0"),
+    (b"ab", b""),
+    (b"c", b"c\0"),
 ];
 
 /// Users that are created before any other request.
@@ -52,7 +77,7 @@ pub enum Rules {
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Caller {
+pub(crate) enum Caller {
     /// A client without a token.
     NoToken,
     /// A client with a token that no server has issued.
@@ -63,41 +88,55 @@ pub(super) enum Caller {
 
 /// A request and its sender.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Step {
+pub(crate) struct Step {
     /// The sender.
-    pub(super) caller: Caller,
+    pub(crate) caller: Caller,
     /// The request.
-    pub(super) request: Request,
+    pub(crate) request: Request,
 }
 
 /// Chooses senders and requests. Like the generator, it learns only from a server's responses.
 #[derive(Debug)]
-pub(super) struct Users {
+pub(crate) struct Users {
     random: Random,
     rules: Rules,
     setup_requests: VecDeque<AuthRequest>,
     /// The password that each user should have.
     passwords: BTreeMap<String, String>,
+    /// The role, the key and the range end of each permission.
+    granted: BTreeSet<(String, Bytes, Bytes)>,
 }
 
 impl Users {
     /// Starts the sequence of a seed.
-    pub(super) fn new(seed: u64, rules: Rules) -> Self {
+    pub(crate) fn new(seed: u64, rules: Rules) -> Self {
         Self {
             random: Random::new(seed ^ 0x5eed_0fa0),
             rules,
             setup_requests: setup_requests(),
             passwords: BTreeMap::new(),
+            granted: BTreeSet::new(),
         }
     }
 
     /// Returns the next requests: one that changes something, or several reads that may be sent at once.
-    pub(super) fn next(&mut self, generator: &mut Generator, known: &Known) -> Vec<Step> {
+    pub(crate) fn next(&mut self, generator: &mut Generator, known: &Known) -> Vec<Step> {
         if let Some(request) = self.setup_requests.pop_front() {
             return vec![Step { caller: Caller::NoToken, request: Request::Auth(request) }];
         }
+        let spares_etcd = generator.spares_etcd;
+        if self.random.one_in(15) {
+            let range = self.random.pick(MANY_RANGES);
+            let request = grant(LARGE_ROLE, permission_for(range, &mut self.random));
+            let request = Request::Auth(self.without_ambiguity(request, spares_etcd));
+            return vec![Step { caller: Caller::User(ROOT), request }];
+        }
+        if self.random.one_in(10) {
+            return self.sent_by(vec![generator.put_after_comparison()], spares_etcd);
+        }
         if self.random.one_in(5) {
             let request = self.auth();
+            let request = self.without_ambiguity(request, spares_etcd);
             let caller = if matches!(request, AuthRequest::Authenticate(_)) {
                 Caller::NoToken
             } else if self.random.one_in(4) {
@@ -109,28 +148,44 @@ impl Users {
         }
         if self.random.one_in(20) {
             let request = Request::Watch(self.watch());
-            return self.sent_by(vec![request]);
+            return self.sent_by(vec![request], spares_etcd);
         }
         if self.random.one_in(50) {
             let request = Request::Alarm(self.alarm());
-            return self.sent_by(vec![request]);
+            return self.sent_by(vec![request], spares_etcd);
         }
-        self.sent_by(generator.next(known))
+        self.sent_by(generator.next(known), spares_etcd)
+    }
+
+    /// Where etcd is spared, a revocation replaces a second grant for a range that shares its key with another. etcd's result would
+    /// depend on their order.
+    fn without_ambiguity(&self, request: AuthRequest, spares_etcd: bool) -> AuthRequest {
+        if let AuthRequest::RoleGrantPermission(grant) = &request
+            && let Some(Permission { key, range_end, .. }) = grant.perm.clone()
+            && spares_etcd
+            && self.granted.contains(&(grant.name.clone(), key.clone(), range_end.clone()))
+            && self.granted.iter().filter(|it| it.0 == grant.name && it.1 == key).count() > 1
+        {
+            let role = grant.name.clone();
+            let revoke = pb::AuthRoleRevokePermissionRequest { role, key, range_end };
+            return AuthRequest::RoleRevokePermission(revoke);
+        }
+        request
     }
 
     /// Chooses a sender for the requests, and leaves out those that cannot be compared. The result may be empty.
-    fn sent_by(&mut self, requests: Vec<Request>) -> Vec<Step> {
+    fn sent_by(&mut self, requests: Vec<Request>, spares_etcd: bool) -> Vec<Step> {
         let caller = self.caller();
         let seen = requests
             .into_iter()
             .filter(|r| self.rules == Rules::Present || is_checked_by_old_servers(r));
-        seen.filter(|request| !is_inverted(request))
+        seen.filter(|request| !(spares_etcd && is_inverted(request)))
             .map(|request| Step { caller, request })
             .collect()
     }
 
-    /// Updates the expected passwords from a response.
-    pub(super) fn learn(&mut self, request: &Request, response: &Response) {
+    /// Updates the expected passwords and permissions from a response.
+    pub(crate) fn learn(&mut self, request: &Request, response: &Response) {
         let (Request::Auth(request), Response::Auth(_)) = (request, response) else { return };
         if let AuthRequest::UserAdd(pb::AuthUserAddRequest { name, password, .. })
         | AuthRequest::UserChangePassword(pb::AuthUserChangePasswordRequest {
@@ -140,12 +195,30 @@ impl Users {
         }) = request
         {
             self.passwords.insert(name.clone(), password.clone());
+        } else if let AuthRequest::RoleGrantPermission(grant) = request.clone() {
+            self.granted.extend(grant.perm.map(|perm| (grant.name, perm.key, perm.range_end)));
+        } else if let AuthRequest::RoleRevokePermission(revoke) = request.clone() {
+            self.granted.remove(&(revoke.role, revoke.key, revoke.range_end));
+        } else if let AuthRequest::RoleDelete(delete) = request {
+            self.granted.retain(|(role, ..)| *role != delete.role);
         }
     }
 
     /// The password that a user should have.
-    pub(super) fn password(&self, name: &str) -> &str {
+    pub(crate) fn password(&self, name: &str) -> &str {
         self.passwords.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns a client that is logged in as root, if authentication is enabled. It needs a new token, because a change of the
+    /// password may have invalidated root's last one.
+    pub(crate) async fn as_root(&self, api: &Api) -> anyhow::Result<Api> {
+        match api.authenticate(ROOT, self.password(ROOT)).await {
+            Ok(token) => Ok(api.with_token(Some(&token))),
+            Err(refusal) if refusal.message.contains("authentication is not enabled") => {
+                Ok(api.clone())
+            }
+            Err(refusal) => anyhow::bail!("authenticate as root: {refusal:?}"),
+        }
     }
 
     fn caller(&mut self) -> Caller {
@@ -315,7 +388,18 @@ fn is_checked_by_old_servers(request: &Request) -> bool {
 }
 
 fn permission(random: &mut Random) -> Permission {
-    let (key, range_end) = random.pick(RANGES);
+    permission_for(random.pick(RANGES), random)
+}
+
+fn grant(role: &str, permission: Permission) -> AuthRequest {
+    let (name, perm) = (role.to_owned(), Some(permission));
+    AuthRequest::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name, perm })
+}
+
+fn permission_for(
+    (key, range_end): (&'static [u8], &'static [u8]),
+    random: &mut Random,
+) -> Permission {
     Permission {
         perm_type: i32::try_from(random.below(3)).unwrap_or(0),
         key: Bytes::from_static(key),
@@ -334,15 +418,14 @@ fn setup_requests() -> VecDeque<AuthRequest> {
         }));
     }
     let mut random = Random::new(1);
-    for (user, role) in [(ROOT, ROOT), ("ann", "reader"), ("bob", "writer"), ("eve", "some")] {
+    for (user, role) in [(ROOT, ROOT), ("ann", "reader"), ("bob", "writer"), ("eve", LARGE_ROLE)] {
         requests.push_back(AuthRequest::RoleAdd(pb::AuthRoleAddRequest { name: role.to_owned() }));
-        for _ in 0..2 {
-            requests.push_back(AuthRequest::RoleGrantPermission(
-                pb::AuthRoleGrantPermissionRequest {
-                    name: role.to_owned(),
-                    perm: Some(permission(&mut random)),
-                },
-            ));
+        if role == LARGE_ROLE {
+            requests.extend(
+                MANY_RANGES.iter().map(|range| grant(role, permission_for(*range, &mut random))),
+            );
+        } else {
+            requests.extend([(); 2].map(|()| grant(role, permission(&mut random))));
         }
         requests.push_back(AuthRequest::UserGrantRole(pb::AuthUserGrantRoleRequest {
             user: user.to_owned(),
@@ -359,8 +442,19 @@ fn setup_requests() -> VecDeque<AuthRequest> {
     requests
 }
 
+impl Caller {
+    /// Returns a client with this sender's token. `tokens` has the last one of each user.
+    pub(crate) fn api(self, api: &Api, tokens: &BTreeMap<String, String>) -> Api {
+        match self {
+            Self::NoToken => api.clone(),
+            Self::BadToken => api.with_token(Some("WhereDoesThisCome.1")),
+            Self::User(name) => api.with_token(tokens.get(name).map(String::as_str)),
+        }
+    }
+}
+
 /// The token in a response, and the name of its user.
-pub(super) fn token(request: &Request, response: &Response) -> Option<(String, String)> {
+pub(crate) fn token(request: &Request, response: &Response) -> Option<(String, String)> {
     match (request, response) {
         (
             Request::Auth(AuthRequest::Authenticate(request)),

@@ -63,7 +63,8 @@ fn rolling_upgrade_keeps_members_equal_under_load() {
 fn mixed_cluster_members_stay_equal() {
     with_kinds(&[NO_ELECTIONS], |setup, first, second| async move {
         let operations = testenv::count("RETCD_OPERATIONS", 600, 2_000);
-        let config = pairs::Config { leader: first, follower: second, operations };
+        let config =
+            pairs::Config { leader: first, follower: second, operations, has_users: false };
         let report = pairs::run(&setup, &config).await?;
         assert!(report.refusals > 0 && report.last.revision > 100, "{report:?}");
         Ok(())
@@ -81,7 +82,7 @@ fn mixed_cluster_with_newer_etcd_stays_equal() {
             let leader = Kind::parse("ours")?;
             let follower = Kind::parse(&embed::label(version))?;
             let operations = testenv::count("RETCD_OPERATIONS", 600, 1_000);
-            let config = pairs::Config { leader, follower, operations };
+            let config = pairs::Config { leader, follower, operations, has_users: false };
             let report = pairs::run(&setup, &config).await?;
             assert!(report.refusals > 0 && report.last.revision > 100, "{report:?}");
             Ok(())

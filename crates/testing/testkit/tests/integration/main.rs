@@ -14,6 +14,7 @@ mod differential;
 mod discovery;
 mod etcdctl;
 mod etcdutl;
+mod faults_of_etcd;
 mod faulty;
 mod full_volume;
 mod hostile;

@@ -5,7 +5,7 @@ use crate::config::Url;
 use crate::member::unconnected;
 
 fn hashed(hash: u32, revision: i64, compact_revision: i64) -> RevisionHash {
-    RevisionHash { hash, revision, compact_revision }
+    RevisionHash { hash, revision, compact_revision, is_comparable: true }
 }
 
 fn peer(id: u64, hash: u32, compact_revision: i64) -> Peer {
@@ -41,6 +41,16 @@ fn corrupt_check_names_the_first_member_that_differs() {
     check(same, same, &[peer(2, 7, 6)], Some(2));
     let ahead = PeerHash { hash: 1, compact_revision: 5, current_revision: 11 };
     check(same, same, &[Peer { id: 4, hash: Some(ahead) }], Some(4));
+}
+
+#[test]
+fn hashes_of_a_compacted_store_without_keys_raise_no_alarm() {
+    let empty = |hash| RevisionHash { is_comparable: false, ..hashed(hash, 10, 5) };
+    let [before, after] =
+        [1, 2].map(|hash| mvcc::HashKv { hashed: empty(hash), current_revision: 10 });
+    assert_eq!(differing(empty(1), &[peer(2, 7, 5)]), 0);
+    assert_eq!(suspect(1, &before, &after, &[peer(2, 7, 5)]), None);
+    assert_eq!(suspect(1, &before, &after, &[peer(2, 7, 6)]), Some(2));
 }
 
 #[test]

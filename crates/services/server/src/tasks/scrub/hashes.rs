@@ -21,7 +21,6 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use machine::Member;
 use peer::{Question, answers};
-use proto::etcdserverpb::RangeRequest;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -64,9 +63,10 @@ pub(super) async fn round(server: &Server, generation: u64) -> Result<Round, Str
             asked,
         )
     });
-    let hashing = spawn_blocking(move || (may_have_keys(&store, at.current), store.hash_kv(asked)));
+    let hashing = spawn_blocking(move || store.hash_kv(asked));
     let (own, hashes) = tokio::join!(hashing, join_all(requests));
-    let (has_keys, own) = own.map_err(|error| error.to_string())?;
+    let own = own.map_err(|error| error.to_string())?;
+    let has_keys = !own.as_ref().is_ok_and(|own| !own.hashed.is_comparable);
     let own = match own {
         Ok(mvcc::HashKv { hashed, .. })
             if (hashed.revision, hashed.compact_revision) == (at.current, at.compacted) =>
@@ -92,14 +92,6 @@ pub(super) async fn round(server: &Server, generation: u64) -> Result<Round, Str
     let (witnesses, learners) =
         others().zip(hashes).map(witness).partition(|other| is_voter(other.id));
     Ok(Round { hashed: at, own, has_keys, is_voter: is_voter(own_id), after, witnesses, learners })
-}
-
-/// Returns false if no key exists at the revision. After an error, the hash fails too or has another compact revision.
-fn may_have_keys(store: &mvcc::Reader, revision: i64) -> bool {
-    let (key, range_end) = ("\0".into(), "\0".into());
-    let first =
-        RangeRequest { key, range_end, revision, limit: 1, keys_only: true, ..Default::default() };
-    !store.range_page(&first).is_ok_and(|range| range.kvs.encoded().is_empty())
 }
 
 /// Returns a member's hash; `None` if it has none, or is not in this cluster.

@@ -1,0 +1,136 @@
+//! Decides how a new grant for a range that a role has already gets its meaning: the range then has exactly the new permission.
+//!
+//! Apply must stay as it is in etcd. It looks only at the role's first entry with the same key, updates that if it has the same range
+//! end, and otherwise adds an entry. So a lower permission can end up beside the higher one, which still counts. And etcd's sort is stable
+//! only for short lists, so in a larger role the members may have different entries first.
+//!
+//! A revocation removes all entries of a range in any order. It therefore precedes a grant that might leave more than it grants.
+//!
+//! Upstream: `RoleGrantPermission` in `server/auth/store.go` (3.7.5); etcd PR 21845.
+
+use std::collections::BTreeMap;
+
+use proto::authpb::Permission;
+use proto::authpb::permission::Type;
+
+use crate::Snapshot;
+
+/// Go sorts this many entries by insertion, which keeps equal ones in order.
+const STABLE_SORT_MAX: usize = 12;
+
+impl Snapshot {
+    /// Returns the entries of a role; none if it does not exist.
+    #[must_use]
+    pub fn permissions_of(&self, role: &str) -> &[Permission] {
+        self.roles.get(role.as_bytes()).map_or(&[], |stored| &stored.role.key_permission)
+    }
+
+    /// Returns the names of the roles whose entries pass a test.
+    pub fn roles_where(&self, test: fn(&[Permission]) -> bool) -> Vec<String> {
+        let roles = self.roles.iter().filter(|(_, stored)| test(&stored.role.key_permission));
+        roles.map(|(name, _)| String::from_utf8_lossy(name).into_owned()).collect()
+    }
+}
+
+/// Whether a grant needs a revocation first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Revocation {
+    /// The grant alone has the right effect on every member.
+    Needless,
+    /// It has that here, but a member that runs etcd may have another entry first, or a second one for the range.
+    BesideEtcd,
+    /// The grant alone may leave a higher permission.
+    Needed,
+}
+
+/// Decides that for a role with these entries.
+#[must_use]
+pub fn revocation_before(entries: &[Permission], grant: &Permission) -> Revocation {
+    let same_key: Vec<_> = entries.iter().filter(|entry| entry.key == grant.key).collect();
+    let is_lowered =
+        |entry: &&Permission| entry.range_end == grant.range_end && exceeds(entry, grant);
+    let is_order_known = entries.len() <= STABLE_SORT_MAX || same_key.len() == 1;
+    match same_key.iter().rposition(is_lowered) {
+        None => Revocation::Needless,
+        Some(0) if is_order_known => Revocation::BesideEtcd,
+        Some(_) => Revocation::Needed,
+    }
+}
+
+/// Whether a range still has more than its last grant. etcd forgets which that is in a large role, where any difference counts.
+#[must_use]
+pub fn has_ineffective_grant(entries: &[Permission]) -> bool {
+    let mut by_range = BTreeMap::new();
+    entries.iter().any(|entry| {
+        by_range.insert((&entry.key, &entry.range_end), entry).is_some_and(|earlier| {
+            exceeds(earlier, entry) || (entries.len() > STABLE_SORT_MAX && exceeds(entry, earlier))
+        })
+    })
+}
+
+/// Whether members of etcd and of retcd may have different entries first.
+#[must_use]
+pub fn has_uncertain_order(entries: &[Permission]) -> bool {
+    entries.len() > STABLE_SORT_MAX && entries.windows(2).any(|pair| pair[0].key == pair[1].key)
+}
+
+/// Whether `one` allows something that `other` does not.
+fn exceeds(one: &Permission, other: &Permission) -> bool {
+    one.perm_type != other.perm_type
+        && other.perm_type != i32::from(Type::Readwrite)
+        && Type::try_from(one.perm_type).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use Revocation::{BesideEtcd, Needed, Needless};
+    use Type::{Read, Readwrite, Write};
+
+    use super::*;
+
+    fn entry(kind: Type, range_end: &'static str) -> Permission {
+        Permission { perm_type: kind.into(), key: "a".into(), range_end: range_end.into() }
+    }
+
+    /// Fills a role up with entries of other keys.
+    fn role(entries: &[Permission], size: usize) -> Vec<Permission> {
+        let others =
+            (0..).map(|n| Permission { key: format!("k{n:02}").into(), ..entry(Read, "") });
+        entries.iter().cloned().chain(others).take(size).collect()
+    }
+
+    #[test]
+    fn grant_that_might_leave_a_higher_permission_needs_a_revocation() {
+        let (key, prefix) = (entry(Read, ""), |kind| entry(kind, "b"));
+        for (entries, grant, small, large) in [
+            (vec![], Read, Needless, Needless),
+            (vec![entry(Readwrite, "")], Read, Needless, Needless),
+            (vec![prefix(Readwrite)], Read, BesideEtcd, BesideEtcd),
+            (vec![prefix(Readwrite), key.clone()], Read, BesideEtcd, Needed),
+            (vec![key.clone(), prefix(Readwrite)], Read, Needed, Needed),
+            (vec![key.clone(), prefix(Read)], Write, Needed, Needed),
+            (vec![key.clone(), prefix(Read)], Read, Needless, Needless),
+            (vec![key.clone(), prefix(Read)], Readwrite, Needless, Needless),
+            (vec![prefix(Readwrite), prefix(Readwrite)], Read, Needed, Needed),
+        ] {
+            let found =
+                [12, 13].map(|size| revocation_before(&role(&entries, size), &prefix(grant)));
+            assert_eq!(found, [small, large], "{entries:?} {grant:?}");
+        }
+    }
+
+    #[test]
+    fn affected_roles_are_recognised() {
+        for (entries, ineffective, uncertain) in [
+            (vec![entry(Readwrite, "b")], [false, false], [false, false]),
+            (vec![entry(Readwrite, ""), entry(Read, "b")], [false, false], [false, true]),
+            (vec![entry(Read, "b"), entry(Read, "b")], [false, false], [false, true]),
+            (vec![entry(Read, "b"), entry(Readwrite, "b")], [false, true], [false, true]),
+            (vec![entry(Readwrite, "b"), entry(Read, "b")], [true, true], [false, true]),
+        ] {
+            let roles = [12, 13].map(|size| role(&entries, size));
+            assert_eq!(roles.each_ref().map(|role| has_ineffective_grant(role)), ineffective);
+            assert_eq!(roles.each_ref().map(|role| has_uncertain_order(role)), uncertain);
+        }
+    }
+}
