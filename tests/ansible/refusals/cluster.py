@@ -55,7 +55,7 @@ class Cluster(Case):
             "address_error": "",
             "has_store": True,
             "unknown_names": [],
-            "other_etcd": {"unit": "", "servers": [], "programs": [], "data_dirs": [], "has_kubespray": False},
+            "other_etcd": {"unit": "", "servers": [], "programs": [], "files": [], "data_dirs": [], "has_kubespray": False},
             "data_dirs": [],
             "has_data_volume": True,
             "package_formats": [".deb", ".gz"],

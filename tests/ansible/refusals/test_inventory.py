@@ -22,6 +22,7 @@ class Inventory(Cluster):
         for variables, text in [
             ({"retcd_setings": {}}, "Did you mean retcd_settings"),
             ({"retcd_name": "{{ missing }}"}, "not defined"),
+            ({"retcd_remove": "m1", "_raw_params": "m2"}, "by commas"),
             ({"retcd_timeout": "soon"}, "retcd_timeout"),
             ({"retcd_package": "missing.deb"}, "missing.deb is none"),
             ({"retcd_backup_url": "backups"}, "absolute path"),
@@ -69,8 +70,24 @@ class Inventory(Cluster):
             with mock.patch.dict(self.vars, variables):
                 self.assertIn(text, self.review())
 
+    def test_group_vars_beside_an_importing_playbook_get_a_warning(self):
+        playbooks = [str(self.put("site.yml"))]
+        self.put("group_vars/web.yml", "port: 80")
+        unread = self.put("group_vars/etcd/main.yml", "---\nretcd_timeout: 9")
+        warnings = list(review.find_unread(playbooks, [str(self.put("production/hosts.yml"))]))
+        self.assertEqual([warning.split()[0] for warning in warnings], [str(unread)])
+        self.assertEqual(list(review.find_unread(playbooks, [str(self.put("hosts.yml"))])), [])
+
 
 class Secrets(Cluster):
+    def test_collection_gets_no_new_secrets(self):
+        self.vars["retcd_secrets_dir"] = "collection/playbooks/secrets"
+        with mock.patch.object(review, "COLLECTION", self.directory / "collection"):
+            with self.refusing("playbook_dir"):
+                review.check_place(self.secrets(), [])
+            self.put("collection/playbooks/secrets/backup.key")
+            self.assertIn("Move pki and backup.key", review.check_place(self.secrets(), [])[0])
+
     def test_inventory_directory_gets_no_new_secrets(self):
         sources = [str(self.directory)]
         with self.refusing("retcd_secrets_dir: .secrets"):
@@ -92,7 +109,7 @@ class Secrets(Cluster):
 
     def test_encrypted_files(self):
         self.run_commands()
-        for name in ["pki/ca/state.json", "pki/members/m2/peer-key.pem", "backup.key"]:
+        for name in ["pki/ca/state.json", "pki/members/m2/peer-key.pem"]:
             plain = (self.directory / name).read_text()
             for content, tool in [("\0GITCRYPT\0", "git-crypt"), ("$ANSIBLE_VAULT;1.1", "Ansible"), ('{"a": "ENC[AES256_GCM,', "SOPS")]:
                 self.put(name, content)

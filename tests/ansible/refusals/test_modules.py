@@ -123,6 +123,15 @@ class Modules(Case):
             "etc/kubernetes/manifests/etcd.yaml": "",
             "etc/systemd/system/store.service": "[Service]\nExecStart=-/opt/etcd-v3.5.9 \\\n --name a",
             "etc/systemd/system/defrag.service": "[Service]\nExecStart=/usr/bin/etcdctl defrag --data-dir /var/lib/etcd",
+            "etc/systemd/system/proxy.service": "ExecStart=/usr/bin/etcd \\\n grpc-proxy start",
+            "etc/systemd/system/backup.service": "ExecStart=/usr/bin/docker run -v /etc/etcd:/etc/etcd example.org/etcd:v3 etcdctl get a",
+            "etc/systemd/system/tidy.service": "ExecStart=/usr/bin/podman run -v /var/lib/etcd:/data tidy",
+            "etc/systemd/system/with-image.service": "ExecStart=/usr/bin/docker run quay.io/coreos/etcd:v3.5.9",
+            "etc/systemd/system/with-shell.service": "ExecStart=/bin/sh -c 'GOMAXPROCS=2 /opt/etcd/bin/etcd'",
+            "etc/etcd/etcd.conf.yml": "",
+            "etc/etcd/runtime.yaml": "",
+            "etc/etcd/pki/server-key.pem": "",
+            "usr/local/etcd/data/default.etcd/member/snap/db": "",
             "proc/5/cmdline": "/usr/bin/etcd\0",
             "proc/6/cmdline": "etcd\0--name\0a\0",
             "proc/7/cmdline": "etcd\0grpc-proxy\0start\0",
@@ -133,6 +142,7 @@ class Modules(Case):
             "data/etcd/m1/member/snap/db": "",
         }.items():
             self.put(name, content)
+        (self.directory / "etc/systemd/system/loop.service").symlink_to("loop.service")
         (self.directory / "usr/local/bin/etcdutl").symlink_to(shutil.which("etcdutl"))
         run = self.stub(other_etcd, "run", return_value="EnvironmentFiles=/etc/etcd.env (ignore_errors=no)")
         service = {"MainPID": "5", "FragmentPath": "/etc/systemd/system/etcd.service"}
@@ -142,10 +152,13 @@ class Modules(Case):
             "servers": [
                 "the static pod /etc/kubernetes/manifests/etcd.yaml",
                 "the service /etc/systemd/system/store.service",
+                "the service /etc/systemd/system/with-image.service",
+                "the service /etc/systemd/system/with-shell.service",
                 "the process 6 (etcd)",
             ],
             "programs": ["/usr/local/bin/etcd"],
-            "data_dirs": ["/data/etcd/m1", "/opt/default.etcd", "/var/lib/etcd"],
+            "files": ["/etc/etcd/etcd.conf.yml", "/etc/etcd/pki/server-key.pem"],
+            "data_dirs": ["/data/etcd/m1", "/opt/default.etcd", "/usr/local/etcd/data/default.etcd", "/var/lib/etcd"],
             "has_kubespray": False,
         }
         self.assertEqual(json.loads(found), expected)

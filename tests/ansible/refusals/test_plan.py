@@ -40,6 +40,7 @@ class EmptyMachines(Cluster):
             (info["other_etcd"], {"programs": ["/usr/local/bin/etcd"]}, "the program /usr/local/bin/etcd"),
             (info["other_etcd"], {"programs": ["/usr/bin/etcdctl"]}, "the program /usr/bin/etcdctl"),
             (info["other_etcd"], {"data_dirs": ["/var/lib/etcd"]}, "the data in /var/lib/etcd"),
+            (info["other_etcd"], {"files": ["/etc/etcd/etcd.yml"]}, "the file /etc/etcd/etcd.yml"),
             (info, {"has_data": True, "data_dirs": ["/db"]}, "the data in /db"),
             (info, {"pid": 9}, "the process 9"),
             (info, {"defaults": {"ETCD_NAME": "m2"}}, "the settings in /etc/default/etcd"),
@@ -84,6 +85,32 @@ class RunningCluster(Cluster):
         plan = self.plan()
         self.assertEqual((plan.commands, plan.probe, plan.obstacle, plan.order), ([], "", "", ["m2", "m3", "m1"]))
         self.assertFalse(any(host.needs_restart for host in plan.hosts.values()))
+
+    def test_another_server_prevents_only_a_new_member_beside_it(self):
+        self.stop("m3")
+        self.infos["m3"] |= {"has_data": False, "data_dirs": []}
+        self.infos["m3"]["other_etcd"]["servers"] = ["the process 8"]
+        self.refuses("the process 8")
+        self.assertEqual(len(self.plan("remove_member", remove="m3").removals), 1)
+
+    def test_old_data_volume_at_a_new_address_is_no_other_etcd(self):
+        self.stop("m3")
+        self.infos["m3"] |= {"settings": {}, "runtime": ""}
+        self.hosts["m3"]["ansible_host"] = "192.0.2.9"
+        self.refuses("Check its address")
+
+    def test_future_member_outside_the_limit_needs_no_name_yet(self):
+        self.add(4)
+        self.stop("m2")
+        self.infos["m2"]["unknown_names"] = ["192.0.2.4"]
+        self.limit = ["m2"]
+        self.assertEqual(self.plan().order, ["m2"])
+
+    def test_only_settings_need_the_backup_key(self):
+        self.put("backup.key", "$ANSIBLE_VAULT;1.1")
+        self.assertIn("encrypted with Ansible Vault", self.secrets().check()[0])
+        self.assertEqual(len(self.plan("restart").order), 3)
+        self.refuses("encrypted with Ansible Vault")
 
     def test_member_does_not_fit(self):
         self.refuses("moves no data", settings={"data-dir": "/srv/etcd"})

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ansible import constants
+from ansible import constants, context
 
 from ..module_utils.machine import Result
 from ..plugin_utils import lock, review, settings
@@ -18,7 +18,8 @@ class ActionModule(Action):
             lock.acquire(secrets.pki)
         # Other playbooks may use the inventory of ansible.cfg.
         sources = [*task_vars["ansible_inventory_sources"], *constants.config.get_config_value("DEFAULT_HOST_LIST")]
-        for warning in [*review.check_place(secrets, sources), *review.check_hosts(hosts, secrets), *secrets.check()]:
+        unread = review.find_unread(list(context.CLIARGS.get("args", [])), task_vars["ansible_inventory_sources"])
+        for warning in [*unread, *review.check_place(secrets, sources), *review.check_hosts(hosts, secrets), *secrets.check()]:
             self.warn(warning)
         rows = []
         for host in hosts:

@@ -12,14 +12,20 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from .machine import CONF, Result, read, run
+from .machine import CONF, PKI, RUNTIME, Result, read, run
 
 UNIT_DIRECTORIES = ["etc/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"]
 PROGRAM_DIRECTORIES = ["usr/bin", "usr/local/bin"]
-# A directory in one of these with `etcd` in its name may be a data directory, or hold some. The last is that of K3s and RKE2.
-DATA_PARENTS = ["", "var", "var/lib", "var/snap", "opt", "srv", "data", "mnt", "root", "home/*", "var/lib/rancher/*/server/db"]
+# A directory in one of these with `etcd` in its name may be a data directory, or hold some.
+DATA_PARENTS = [
+    *["", "var", "var/lib", "var/snap", "opt", "srv", "data", "mnt", "root", "home/*", "usr/local"],
+    *["var/lib/docker/volumes", "var/lib/k0s", "var/lib/rancher/*/server/db"],
+]
 # Such as etcd, etcd.old and etcd-v3.5.9, but not etcdctl or etcd-defrag.
 SERVER = re.compile(r"etcd([-._]?v?\d.*|\.\w+)?")
+# The server's program or image in the command of a shell or a container runtime.
+WRAPPED_SERVER = re.compile(r"/s?bin/etcd(?![\w./-])|\w/etcd[:@](?!/)")
+OTHER_COMMAND = re.compile(r"\s(grpc-proxy|gateway|--version)\b|etcd[cu]tl\s")
 
 
 def find(service: dict[str, str], root: Path = Path("/")) -> Result:
@@ -30,6 +36,7 @@ def find(service: dict[str, str], root: Path = Path("/")) -> Result:
         "unit": f"the service {unit}" if unit and not reads_settings else "",
         "servers": [*static_pods(root), *other_units(root), *processes(root, own_pid)],
         "programs": list(programs(root)),
+        "files": files(root),
         "data_dirs": data_dirs(root),
         "has_kubespray": (root / "etc/etcd.env").exists(),
     }
@@ -41,11 +48,13 @@ def static_pods(root: Path) -> Iterator[str]:
 
 
 def other_units(root: Path) -> Iterator[str]:
-    for path in sorted({path.resolve() for directory in UNIT_DIRECTORIES for path in root.glob(f"{directory}/*.service")}):
+    paths = {Path(os.path.realpath(path)) for directory in UNIT_DIRECTORIES for path in root.glob(f"{directory}/*.service")}
+    for path in sorted(paths):
         if path.name != "etcd.service" and path.is_file():
-            commands = re.findall(r"(?m)^ExecStart *= *[-@+!:]*(.*)", read(path).decode(errors="replace"))
-            if any(is_server(command.split()) for command in commands):
-                yield f"the service {path}"
+            text = read(path).decode(errors="replace").replace("\\\n", " ")
+            for command in re.findall(r"(?m)^ExecStart *= *[-@+!:]*(.*)", text):
+                if is_server(command.split()) or (WRAPPED_SERVER.search(command) and not OTHER_COMMAND.search(command)):
+                    yield f"the service {path}"
 
 
 def processes(root: Path, own_pid: str) -> Iterator[str]:
@@ -74,6 +83,16 @@ def programs(root: Path) -> Iterator[str]:
                     yield str(path)
 
 
+def files(root: Path) -> list[str]:
+    """Returns the settings and certificates in /etc/etcd that no run can have left. A run writes the client CA first."""
+    pki = root / PKI.relative_to("/")
+    paths = [path for path in pki.parent.glob("*.y*ml") if path.name != RUNTIME.name]
+    if not (pki / "client-ca.pem").exists():
+        paths += pki.glob("*.pem")
+    return sorted(map(str, paths))
+
+
 def data_dirs(root: Path) -> list[str]:
-    patterns = [str(root / parent / names / "member/snap/db") for parent in DATA_PARENTS for names in ["*etcd*", "*etcd*/*"]]
+    depths = ["*etcd*", "*etcd*/*", "*etcd*/*/*"]
+    patterns = [str(root / parent / names / "member/snap/db") for parent in DATA_PARENTS for names in depths]
     return sorted({os.path.realpath(Path(path).parents[2]) for pattern in patterns for path in glob.glob(pattern)})

@@ -41,5 +41,5 @@ class Action(ActionBase):
             block = block._parent
         names = {*block._play.vars, *self._task.get_vars(), *(set(task_vars) - set(hostvars[task_vars["inventory_hostname"]]))}
         of_play = {name: task_vars[name] for name in names if name in task_vars}
-        templar = self._templar.copy_with_new_env(available_variables=ChainMap(of_play, hostvars[host]))
+        templar = self._templar.copy_with_new_env(available_variables=hostvars.raw_get(host) | of_play)
         return ChainMap({name: templar.template(value) for name, value in of_play.items() if inventory.is_own(name)}, hostvars[host])

@@ -80,6 +80,7 @@ def check_pki(survey: Survey, machine: Machine) -> None:
 
 def check_change(survey: Survey, machine: Machine, wanted: Settings) -> None:
     """Checks a machine that is about to get its package and settings."""
+    ownership.check_start(machine)
     try:
         check_package(machine)
         if not machine.info["has_data_volume"] and not machine.is_running:
@@ -107,7 +108,7 @@ def check_address(survey: Survey, machine: Machine) -> None:
     if machine.info["address_error"] and "listen-peer-urls" not in host.settings:
         raise Refusal(f"it cannot listen on {host.address}: {machine.info['address_error']}. Set retcd_address to its own address.")
     # A name that only SSH knows would go into the certificates and the cluster's list of members. Running members have found each other.
-    for other in survey.reached:
+    for other in (other for other in survey.reached if other.is_selected or other.has_data):
         for one, peer in [(machine, other), (other, machine)]:
             if not machine.is_running and peer.host.address in one.info["unknown_names"]:
                 raise Refusal(

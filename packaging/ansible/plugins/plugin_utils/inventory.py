@@ -91,6 +91,9 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
         elif is_own(key):
             nearest = "".join(f" Did you mean {name}?" for name in difflib.get_close_matches(key.lower(), SPEC, 1))
             raise Refusal(f"{key} is unknown.{nearest}")
+    # -e ends a value at a space, and puts the rest into this variable.
+    if "retcd_remove" in given and "_raw_params" in variables:
+        raise Refusal("Separate the names in retcd_remove by commas, without spaces.")
     # This also decrypts the values from Ansible Vault.
     given = json.loads(json.dumps(given, default=str))
     for key, value in given.items():

@@ -17,7 +17,16 @@ PACKAGE_FLAGS = {"auto-defrag", "auto-disalarm", "scrub-interval"}
 
 
 def check(survey: Survey, machine: Machine) -> None:
-    signs = find_signs(survey, machine)
+    refuse(machine, find_signs(survey, machine))
+
+
+def check_start(machine: Machine) -> None:
+    """Another server may come to run beside a member, such as that of a rehearsal. But no new member is started beside one."""
+    if not machine.has_data:
+        refuse(machine, machine.info["other_etcd"]["servers"])
+
+
+def refuse(machine: Machine, signs: list[str]) -> None:
     if not signs:
         return
     page = "docs/tasks/move-from-etcd.md"
@@ -27,7 +36,8 @@ def check(survey: Survey, machine: Machine) -> None:
         page = "docs/start/kubespray.md"
     raise Refusal(
         f"{machine.host.host} has an etcd that these playbooks have not set up, and cannot take over: {', '.join(signs[:4])}. Nothing was "
-        f"changed. Check the hosts in the group etcd. To move that etcd to retcd, see {page}. If it is a leftover, remove it."
+        f"changed. Check the hosts in the group etcd. To move that etcd to retcd, see {page}. If it is no longer in use, stop it and "
+        "move its files away."
     )
 
 
@@ -38,20 +48,20 @@ def find_signs(survey: Survey, machine: Machine) -> list[str]:
     uses_pki = all(flags.get(flag) == FIXED[flag] for flag in ["cert-file", "trusted-ca-file"])
     is_own = DIGEST in info["settings"] or (uses_pki and machine.has_data)
     signs = [other["unit"]] if other["unit"] else []
-    # Another server may come to run beside a member, such as that of a rehearsal. But no member is started beside one.
-    if not (is_own and machine.has_data):
-        signs += other["servers"]
     if is_own:
         return signs
 
+    signs += other["servers"]
     if info["pid"]:
         signs.append(f"the process {info['pid']} of etcd.service")
     if set(flags) - PACKAGE_FLAGS and not uses_pki:
         signs.append(f"the settings in {CONF if info['settings'] else '/etc/default/etcd'}")
+    signs += [f"the file {path}" for path in other["files"]]
     # A client matters only if the package would replace it.
     target = PurePath("/usr/local/bin" if machine.host.package.suffix == ".gz" else "/usr/bin")
     signs += [f"the program {path}" for path in map(PurePath, other["programs"]) if path.name == "etcd" or path.parent == target]
-    if not (machine.has_data and is_reinstalled(survey, machine)):
+    # This may be the old data volume of a known member. `guards` compares its address.
+    if not (machine.has_data and machine.host.name in survey.secrets.members()):
         signs += [f"the data in {path}" for path in sorted({*other["data_dirs"], *info["data_dirs"]})]
     return signs
 

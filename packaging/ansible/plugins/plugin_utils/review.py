@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from ..module_utils.machine import Refusal
+from ..module_utils.machine import Refusal, read
 from . import settings
 from .inventory import Host
 from .secrets import Secrets, entries
 
+COLLECTION = Path(__file__).parents[2].resolve()
 # The setting that the default of each listen URL has to match, and its port.
 ADVERTISED = {"listen-client-urls": ("advertise-client-urls", 2379), "listen-peer-urls": ("initial-advertise-peer-urls", 2380)}
 
@@ -42,19 +44,32 @@ def find_unused(host: Host) -> Iterator[str]:
             yield f"{listen} lacks the port {port}, which {advertised} has. Nobody reaches the member, unless that port is forwarded."
 
 
-def check_place(secrets: Secrets, sources: list[str]) -> list[str]:
-    """Ansible reads all files in an inventory directory, except hidden ones, and takes the backup key for the name of a host.
+def find_unread(playbooks: list[str], sources: list[str]) -> Iterator[str]:
+    """For an imported playbook, Ansible looks for group_vars beside that one, and not beside the playbook that imports it."""
+    inventories = {Path(source).resolve() if os.path.isdir(source) else Path(source).resolve().parent for source in sources}
+    for directory in {Path(playbook).resolve().parent for playbook in playbooks if os.path.isfile(playbook)} - inventories:
+        for path in sorted([*directory.glob("group_vars/**/*"), *directory.glob("host_vars/**/*")]):
+            if path.is_file() and re.search(rb"(?m)^retcd_", read(path)):
+                yield f"{path} has no effect on an imported playbook. Move it beside the inventory."
 
-    Returns the warnings.
-    """
+
+def check_place(secrets: Secrets, sources: list[str]) -> list[str]:
+    """Refuses new secrets in a place that would lose or show them. Returns the warnings about existing ones."""
     place = secrets.pki.parent.resolve()
+    is_new = not secrets.state and not secrets.key.exists()
+    if place.is_relative_to(COLLECTION):
+        problem = f"retcd_secrets_dir is {place}, which the next installation of the collection deletes."
+        if is_new:
+            raise Refusal(f"{problem} In an imported playbook, playbook_dir is that one's directory. Give a path from the inventory.")
+        return [f"{problem} Move pki and backup.key elsewhere now."]
+    # Ansible reads all files in an inventory directory, except hidden ones.
     for source in (Path(source).resolve() for source in sources if os.path.isdir(source)):
         if not place.is_relative_to(source):
             continue
         if any(part.startswith(".") or part in ("group_vars", "host_vars") for part in place.relative_to(source).parts):
             continue
         problem = f"Ansible reads every file in the inventory directory {source}, and prints the backup key as the name of a host."
-        if not secrets.state and not secrets.key.exists():
+        if is_new:
             raise Refusal(f"{problem} Add `retcd_secrets_dir: .secrets` to the inventory, or name a directory elsewhere.")
         return [
             f"{problem} Move pki and backup.key into {source / '.secrets'}, and add `retcd_secrets_dir: .secrets` to the inventory. If "

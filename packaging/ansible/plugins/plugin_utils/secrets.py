@@ -53,9 +53,13 @@ class Secrets:
         """Refuses files for the members that are encrypted. Returns etcdutl's warnings about keys that git or other users can get."""
         for name in self.members():
             self.member_files(name)
-        commands = [self.command("list")] if self.state else []
-        commands += [["snapshot", "keygen", "--show", str(self.key)]] if self.key.exists() else []
-        return [line.removeprefix("Warning: ") for command in commands for line in self._run(*command).stderr.splitlines()]
+        warnings = self._run(*self.command("list")).stderr.splitlines() if self.state else []
+        try:
+            warnings += self._run("snapshot", "keygen", "--show", str(self.key)).stderr.splitlines() if self.key.exists() else []
+        except Refusal as refusal:
+            # Only the playbooks that write settings need this key, and those refuse when they read it.
+            warnings.append(str(refusal))
+        return [line.removeprefix("Warning: ") for line in warnings]
 
     def last_inventory(self) -> str:
         """Returns the path of the inventory that has changed the secrets last, or nothing."""
