@@ -2,7 +2,8 @@
 //!
 //! Apply must stay as it is in etcd. It looks only at the role's first entry with the same key, updates that if it has the same range
 //! end, and otherwise adds an entry. So a lower permission can end up beside the higher one, which still counts. And etcd's sort is stable
-//! only for short lists, so in a larger role the members may have different entries first.
+//! only for short lists, so in a larger role the members may have different entries first. They still do when the role has shrunk, and
+//! when they all run retcd.
 //!
 //! A revocation removes all entries of a range in any order. It therefore precedes a grant that might leave more than it grants.
 //!
@@ -37,7 +38,7 @@ impl Snapshot {
 pub enum Revocation {
     /// The grant alone has the right effect on every member.
     Needless,
-    /// It has that here, but a member that runs etcd may have another entry first, or a second one for the range.
+    /// It has that here, but a member that runs etcd may have another entry first, and so add a second one for the range.
     BesideEtcd,
     /// The grant alone may leave a higher permission.
     Needed,
@@ -47,24 +48,25 @@ pub enum Revocation {
 #[must_use]
 pub fn revocation_before(entries: &[Permission], grant: &Permission) -> Revocation {
     let same_key: Vec<_> = entries.iter().filter(|entry| entry.key == grant.key).collect();
-    let is_lowered =
-        |entry: &&Permission| entry.range_end == grant.range_end && exceeds(entry, grant);
-    let is_order_known = entries.len() <= STABLE_SORT_MAX || same_key.len() == 1;
-    match same_key.iter().rposition(is_lowered) {
-        None => Revocation::Needless,
-        Some(0) if is_order_known => Revocation::BesideEtcd,
-        Some(_) => Revocation::Needed,
+    let mut same_range = same_key.iter().filter(|entry| entry.range_end == grant.range_end);
+    if same_key.len() < 2 {
+        Revocation::Needless
+    } else if same_range.clone().any(|entry| exceeds(entry, grant)) {
+        Revocation::Needed
+    } else if entries.len() > STABLE_SORT_MAX && same_range.next().is_some() {
+        Revocation::BesideEtcd
+    } else {
+        Revocation::Needless
     }
 }
 
-/// Whether a range still has more than its last grant. etcd forgets which that is in a large role, where any difference counts.
+/// Whether a range has two permissions. Their order does not tell which was granted last.
 #[must_use]
 pub fn has_ineffective_grant(entries: &[Permission]) -> bool {
     let mut by_range = BTreeMap::new();
     entries.iter().any(|entry| {
-        by_range.insert((&entry.key, &entry.range_end), entry).is_some_and(|earlier| {
-            exceeds(earlier, entry) || (entries.len() > STABLE_SORT_MAX && exceeds(entry, earlier))
-        })
+        let earlier = by_range.insert((&entry.key, &entry.range_end), entry.perm_type);
+        earlier.is_some_and(|earlier| earlier != entry.perm_type)
     })
 }
 
@@ -105,12 +107,12 @@ mod tests {
         for (entries, grant, small, large) in [
             (vec![], Read, Needless, Needless),
             (vec![entry(Readwrite, "")], Read, Needless, Needless),
-            (vec![prefix(Readwrite)], Read, BesideEtcd, BesideEtcd),
-            (vec![prefix(Readwrite), key.clone()], Read, BesideEtcd, Needed),
+            (vec![prefix(Readwrite)], Read, Needless, Needless),
+            (vec![prefix(Readwrite), key.clone()], Read, Needed, Needed),
             (vec![key.clone(), prefix(Readwrite)], Read, Needed, Needed),
             (vec![key.clone(), prefix(Read)], Write, Needed, Needed),
-            (vec![key.clone(), prefix(Read)], Read, Needless, Needless),
-            (vec![key.clone(), prefix(Read)], Readwrite, Needless, Needless),
+            (vec![key.clone(), prefix(Read)], Read, Needless, BesideEtcd),
+            (vec![key.clone(), prefix(Read)], Readwrite, Needless, BesideEtcd),
             (vec![prefix(Readwrite), prefix(Readwrite)], Read, Needed, Needed),
         ] {
             let found =
@@ -125,7 +127,7 @@ mod tests {
             (vec![entry(Readwrite, "b")], [false, false], [false, false]),
             (vec![entry(Readwrite, ""), entry(Read, "b")], [false, false], [false, true]),
             (vec![entry(Read, "b"), entry(Read, "b")], [false, false], [false, true]),
-            (vec![entry(Read, "b"), entry(Readwrite, "b")], [false, true], [false, true]),
+            (vec![entry(Read, "b"), entry(Readwrite, "b")], [true, true], [false, true]),
             (vec![entry(Readwrite, "b"), entry(Read, "b")], [true, true], [false, true]),
         ] {
             let roles = [12, 13].map(|size| role(&entries, size));

@@ -61,7 +61,7 @@ fn roles(cluster: &Cluster, out: &mut Diagnosis) {
         cluster.known().flat_map(|(_, facts)| &facts.roles_with_ineffective_grants).collect(),
         "may allow more than was last granted",
         "it has one range twice, with different permissions, and both count",
-        "Revoke that range, and grant the permission that it should have. To see the ranges",
+        "Through a member of retcd, grant each of its ranges again, with the permission that it should have. To see them",
     );
     if has_etcd {
         report(

@@ -7,6 +7,7 @@
 use auth::Answer;
 use auth::regrant::{Revocation, revocation_before};
 use backend::schema::auth::NAME_BYTES_MAX;
+use futures_util::future::join;
 use machine::Response as Applied;
 use proto::authpb::{Permission, permission};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
@@ -203,25 +204,49 @@ pub(super) async fn role_delete(
     Ok(AuthRoleDeleteResponse { header })
 }
 
-/// Revokes the range first, if the grant alone might not lower its permission: see [`auth::regrant`].
-async fn prepare_grant(call: &Call, role: &str, grant: &Permission) -> Result<(), Status> {
-    let server = call.server();
+/// Returns whether the grant alone might not have its effect: see [`auth::regrant`].
+async fn needs_revocation(server: &Server, role: &str, grant: &Permission) -> Result<bool, Status> {
     server.raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
-    let is_needed = match revocation_before(server.access.rights().permissions_of(role), grant) {
+    Ok(match revocation_before(server.access.rights().permissions_of(role), grant) {
         Revocation::Needless => false,
         Revocation::BesideEtcd => peer_status::may_run_etcd(server).await,
         Revocation::Needed => true,
+    })
+}
+
+/// Proposes the revocation of a range and its grant at once. So they are normally committed together, also if the client leaves.
+///
+/// Returns the header of the response, unless they were applied in the wrong order. A change of the leader can cause that.
+async fn revoke_and_grant(
+    call: &Call,
+    role: &str,
+    grant: &Permission,
+) -> Result<Option<ResponseHeader>, Status> {
+    let server = call.server();
+    let identity = server.access.identify(call.credentials()).await.map_err(status::of_auth)?;
+    let send = async |op| {
+        let proposal = Proposal::of_client(call.credentials(), op).identified_as(identity.clone());
+        server.raft.propose(proposal).await.map_err(|refusal| status::of(&refusal))
     };
-    if !is_needed {
-        return Ok(());
-    }
     let Permission { key, range_end, .. } = grant.clone();
-    let request = AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
-    match propose(call, Op::AuthRoleRevokePermission(request)).await {
-        // Another call has revoked it meanwhile.
-        Err(status) if status.message() == Error::PermissionNotGranted.message() => Ok(()),
-        revoked => revoked.map(drop),
+    let revocation = AuthRoleRevokePermissionRequest { role: role.to_owned(), key, range_end };
+    let request =
+        AuthRoleGrantPermissionRequest { name: role.to_owned(), perm: Some(grant.clone()) };
+    let (revoked, granted) = join(
+        send(Op::AuthRoleRevokePermission(revocation)),
+        send(Op::AuthRoleGrantPermission(request)),
+    )
+    .await;
+    // Another call may have revoked it meanwhile.
+    if let Err(status) = revoked
+        && status.message() != Error::PermissionNotGranted.message()
+    {
+        return Err(status);
     }
+    let header = server.header(granted?.revision);
+    let is_granted =
+        |entry: &Permission| entry.key == grant.key && entry.range_end == grant.range_end;
+    Ok(server.access.rights().permissions_of(role).iter().any(is_granted).then_some(header))
 }
 
 pub(super) async fn role_grant_permission(
@@ -231,7 +256,11 @@ pub(super) async fn role_grant_permission(
     if let Some(grant) = &request.perm {
         // etcd stores it, and it grants nothing.
         permission::Type::try_from(grant.perm_type).map_err(|_| Error::InvalidAuthMgmt)?;
-        prepare_grant(call, &request.name, grant).await?;
+        if needs_revocation(call.server(), &request.name, grant).await?
+            && let header @ Some(_) = revoke_and_grant(call, &request.name, grant).await?
+        {
+            return Ok(AuthRoleGrantPermissionResponse { header });
+        }
     }
     let (header, _) = propose(call, Op::AuthRoleGrantPermission(request)).await?;
     Ok(AuthRoleGrantPermissionResponse { header })

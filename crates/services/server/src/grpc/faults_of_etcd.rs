@@ -58,8 +58,24 @@ async fn lower_grant_replaces_the_higher_one_and_doctor_learns_of_old_ones() {
 
     auth.role_grant_permission(grant(low.clone())).await.unwrap();
     auth.role_grant_permission(grant(entry(9, "b"))).await.unwrap_err();
-    assert_eq!(server.access.rights().permissions_of("app"), [key, low]);
+    assert_eq!(server.access.rights().permissions_of("app"), [key, low.clone()]);
     assert!(facts::collect(server).await.roles_with_ineffective_grants.is_empty());
+
+    // A client that leaves at any moment does not leave the role without the range.
+    for micros in (0..2000).step_by(40) {
+        auth.role_grant_permission(grant(high.clone())).await.unwrap();
+        let lowering = auth.role_grant_permission(grant(low.clone()));
+        let deadline = std::time::Instant::now() + Duration::from_micros(micros);
+        let leaving = async {
+            while std::time::Instant::now() < deadline {
+                tokio::task::yield_now().await;
+            }
+        };
+        futures_util::future::select(Box::pin(lowering), Box::pin(leaving)).await;
+        // It follows them in the log.
+        auth.role_list(AuthRoleListRequest {}).await.unwrap();
+        assert!(server.access.rights().permissions_of("app").len() > 1, "after {micros} µs");
+    }
     member.stop().await;
 }
 

@@ -2,15 +2,16 @@
 //!
 //! - etcd's permission check of a reversed range depends on the shape of its interval tree. Such a range has no keys, so it is proposed
 //!   as the empty range at its start, on which all members agree.
-//! - The check for duplicate keys misses a delete without an end. A later put of one of its keys crashes etcd: at once if it has
-//!   `ignore_value` or `ignore_lease`, and otherwise after a compaction at its revision. Such a txn is refused while a member may run etcd.
+//! - The check for duplicate keys misses a delete without an end. A later put of one of its keys crashes etcd after a compaction at its
+//!   revision, so it is refused while a member may run etcd. With `ignore_value` or `ignore_lease` it cannot succeed, and crashes any etcd
+//!   that ever applies it, so it is always refused.
 //!
 //! Upstream: `Contains` in `pkg/adt/interval_tree.go`, `checkIntervals` in `server/etcdserver/api/v3rpc/key.go` (3.7.5); etcd issue 22376
 //! and PR 22395.
 
 use bytes::Bytes;
 use proto::etcdserverpb::request_op::Request as TxnOp;
-use proto::etcdserverpb::{RequestOp, TxnRequest};
+use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use rpc::errors::Error;
 use tonic::Status;
 
@@ -20,11 +21,17 @@ use crate::state::Server;
 /// Rewrites a write txn, or refuses it.
 pub(super) async fn prepare(server: &Server, txn: &mut TxnRequest) -> Result<(), Status> {
     close_reversed_ranges(txn);
-    // Boxed, so that other txns do not pay for the size of this future.
-    if deletes_then_puts(txn) && Box::pin(peer_status::may_run_etcd(server)).await {
-        return Err(Error::DuplicateKey.into());
+    if !deletes_then_puts(txn, |_| true) {
+        return Ok(());
     }
-    Ok(())
+    if deletes_then_puts(txn, |put| put.ignore_value || put.ignore_lease) {
+        return Err(Error::KeyNotFound.into());
+    }
+    // Boxed, so that other txns do not pay for the size of this future.
+    match Box::pin(peer_status::may_run_etcd(server)).await {
+        true => Err(Error::DuplicateKey.into()),
+        false => Ok(()),
+    }
 }
 
 fn close_reversed_ranges(txn: &mut TxnRequest) {
@@ -46,9 +53,12 @@ fn close_reversed_ranges(txn: &mut TxnRequest) {
     }
 }
 
-/// Whether some outcome of the comparisons puts a key after a delete without an end has covered it.
-fn deletes_then_puts(txn: &TxnRequest) -> bool {
-    deleted_after_txn(txn, None).is_err()
+/// Selects puts.
+type Filter = fn(&PutRequest) -> bool;
+
+/// Whether some outcome of the comparisons has such a put of a key after a delete without an end has covered it.
+fn deletes_then_puts(txn: &TxnRequest, filter: Filter) -> bool {
+    deleted_after_txn(txn, None, filter).is_err()
 }
 
 /// A put of a deleted key.
@@ -58,21 +68,28 @@ struct Conflict;
 fn deleted_after_txn<'a>(
     txn: &'a TxnRequest,
     from: Option<&'a Bytes>,
+    filter: Filter,
 ) -> Result<Option<&'a Bytes>, Conflict> {
-    let branches = [deleted_after(&txn.success, from)?, deleted_after(&txn.failure, from)?];
+    let branches =
+        [deleted_after(&txn.success, from, filter)?, deleted_after(&txn.failure, from, filter)?];
     Ok(branches.into_iter().flatten().min())
 }
 
 fn deleted_after<'a>(
     ops: &'a [RequestOp],
     from: Option<&'a Bytes>,
+    filter: Filter,
 ) -> Result<Option<&'a Bytes>, Conflict> {
     ops.iter().try_fold(from, |from, op| match &op.request {
-        Some(TxnOp::RequestPut(put)) if from.is_some_and(|from| *from <= put.key) => Err(Conflict),
+        Some(TxnOp::RequestPut(put))
+            if filter(put) && from.is_some_and(|from| *from <= put.key) =>
+        {
+            Err(Conflict)
+        }
         Some(TxnOp::RequestDeleteRange(delete)) if *delete.range_end == [0] => {
             Ok(from.into_iter().chain([&delete.key]).min())
         }
-        Some(TxnOp::RequestTxn(nested)) => deleted_after_txn(nested, from),
+        Some(TxnOp::RequestTxn(nested)) => deleted_after_txn(nested, from, filter),
         Some(TxnOp::RequestPut(_) | TxnOp::RequestDeleteRange(_) | TxnOp::RequestRange(_))
         | None => Ok(from),
     })
@@ -80,7 +97,7 @@ fn deleted_after<'a>(
 
 #[cfg(test)]
 mod tests {
-    use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest};
+    use proto::etcdserverpb::{Compare, DeleteRangeRequest, RangeRequest};
 
     use super::*;
 
@@ -114,8 +131,8 @@ mod tests {
             (vec![nested(&[from("d")], &[from("b")]), put("c")], true),
             (vec![nested(&[from("b")], &[put("c")])], false),
         ] {
-            assert_eq!(deletes_then_puts(&txn(&ops, &[])), expected, "{ops:?}");
-            assert_eq!(deletes_then_puts(&txn(&[], &ops)), expected, "{ops:?}");
+            assert_eq!(deletes_then_puts(&txn(&ops, &[]), |_| true), expected, "{ops:?}");
+            assert_eq!(deletes_then_puts(&txn(&[], &ops), |_| true), expected, "{ops:?}");
         }
     }
 

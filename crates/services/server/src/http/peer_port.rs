@@ -171,6 +171,13 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
         );
     }
     let Some(revision) = requests::revision_to_hash(&body) else { return unreadable() };
+    // An etcd leader then means the hash of that compaction, and would raise an alarm about the newest one.
+    if revision == 0 && server.storage.store.compact_revision() == 0 {
+        return error(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "revision 0 is ambiguous after a compaction there",
+        );
+    }
     let hash = match maintenance::hash_kv(&server.storage, revision).await {
         Ok(hash) => hash,
         Err(MaintenanceError::Store(mvcc::Error::Request(refused))) => {

@@ -39,13 +39,15 @@ pub(crate) async fn fetch_one(server: &Server, member: &Member) -> PeerStatus {
 }
 
 /// Returns false if every other member runs retcd. Those that are connected are asked. One that is down counts as what it ran last, and as
-/// etcd if it has not responded since this member's start.
+/// etcd if it has not responded since this member's start. One that has never started does not count.
 pub(crate) async fn may_run_etcd(server: &Server) -> bool {
     let members = server.other_members();
     let connected = members.iter().filter(|member| server.peers.active_since(member.id).is_some());
     join_all(connected.map(|member| fetch_one(server, member))).await;
     let runs_retcd = server.runs_retcd.lock();
-    members.iter().any(|member| runs_retcd.get(&member.id) != Some(&true))
+    members
+        .iter()
+        .any(|member| !runs_retcd.get(&member.id).copied().unwrap_or(member.name.is_empty()))
 }
 
 /// Asks the other members for their versions; `None` for a member that does not respond.

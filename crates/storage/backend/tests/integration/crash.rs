@@ -181,7 +181,7 @@ fn defrag_on_full_disk_fails_and_leaves_database_usable() {
     writer.take_commit().unwrap().run().unwrap();
     let stats = writer.take_defrag().unwrap().run().unwrap();
     assert!(stats.after.total_bytes <= stats.before.total_bytes);
-    assert_eq!(reader.size(), stats.after);
+    assert_eq!(reader.view().size(), stats.after);
     assert_eq!(without_index(content(&reader.view())), model);
     drop((writer, reader));
     check_image(&disk, &BTreeMap::from([(50, model)]), 50, "at the end");

@@ -26,6 +26,9 @@ use crate::random::Random;
 /// Number of operations between two checks of leader and hashes.
 const LOOK_EVERY: u64 = 5_000;
 
+/// The same with users, who are then replaced.
+const LOOK_EVERY_WITH_USERS: u64 = 400;
+
 /// Longest time for a request. There are no faults in this run.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -80,9 +83,11 @@ pub async fn run(setup: &Setup, config: &Config) -> Result<Report> {
         operations: 0,
         refusals: BTreeMap::new(),
     };
+    client.users.iter_mut().for_each(|users| users.spares_etcd_grants = false);
+    let look_every = if config.has_users { LOOK_EVERY_WITH_USERS } else { LOOK_EVERY };
     let (mut hashes, mut leader_changes) = (0, 0);
     let last = loop {
-        let next_look = config.operations.min(client.operations + LOOK_EVERY);
+        let next_look = config.operations.min(client.operations + look_every);
         while client.operations < next_look {
             client.send_next(&cluster).await?;
         }
@@ -92,11 +97,11 @@ pub async fn run(setup: &Setup, config: &Config) -> Result<Report> {
         if client.operations >= config.operations {
             break found;
         }
-        // With users, the next requests turn authentication on again.
         if cluster.leader().await != Some(0) {
             leader_changes += 1;
             cluster.move_leader(0).await.with_context(at)?;
         }
+        client.users.iter_mut().for_each(Users::start_over);
     };
     let Client { operations, refusals, .. } = client;
     ensure!(

@@ -105,6 +105,8 @@ pub(crate) struct Users {
     passwords: BTreeMap<String, String>,
     /// The role, the key and the range end of each permission.
     granted: BTreeSet<(String, Bytes, Bytes)>,
+    /// Whether to leave out the grants that etcd applies wrongly. Turn it off if retcd receives all grants.
+    pub(crate) spares_etcd_grants: bool,
 }
 
 impl Users {
@@ -113,10 +115,27 @@ impl Users {
         Self {
             random: Random::new(seed ^ 0x5eed_0fa0),
             rules,
-            setup_requests: setup_requests(),
+            setup_requests: setup_requests(MANY_RANGES, &mut Random::new(1)),
+            spares_etcd_grants: true,
             passwords: BTreeMap::new(),
             granted: BTreeSet::new(),
         }
+    }
+
+    /// Replaces all users and roles, with other permissions. Authentication must be off. Otherwise a long run drifts to users who may do
+    /// everything, or nothing.
+    pub(crate) fn start_over(&mut self) {
+        let mut ranges = MANY_RANGES.to_vec();
+        ranges.sort_by_cached_key(|_| self.random.below(1000));
+        ranges.truncate(MANY_RANGES.len() - self.random.index(12));
+        let users = USERS.iter().map(|name| {
+            AuthRequest::UserDelete(pb::AuthUserDeleteRequest { name: (*name).to_owned() })
+        });
+        let roles = ROLES.iter().map(|role| {
+            AuthRequest::RoleDelete(pb::AuthRoleDeleteRequest { role: (*role).to_owned() })
+        });
+        self.setup_requests =
+            users.chain(roles).chain(setup_requests(&ranges, &mut self.random)).collect();
     }
 
     /// Returns the next requests: one that changes something, or several reads that may be sent at once.
@@ -128,15 +147,19 @@ impl Users {
         if self.random.one_in(15) {
             let range = self.random.pick(MANY_RANGES);
             let request = grant(LARGE_ROLE, permission_for(range, &mut self.random));
-            let request = Request::Auth(self.without_ambiguity(request, spares_etcd));
+            let request = Request::Auth(self.without_ambiguity(request));
             return vec![Step { caller: Caller::User(ROOT), request }];
         }
-        if self.random.one_in(10) {
-            return self.sent_by(vec![generator.put_after_comparison()], spares_etcd);
+        if self.random.one_in(if spares_etcd { 10 } else { 3 }) {
+            let steps = self.sent_by(vec![generator.put_after_comparison()], spares_etcd);
+            return steps
+                .into_iter()
+                .map(|step| Step { caller: Caller::User("eve"), ..step })
+                .collect();
         }
         if self.random.one_in(5) {
             let request = self.auth();
-            let request = self.without_ambiguity(request, spares_etcd);
+            let request = self.without_ambiguity(request);
             let caller = if matches!(request, AuthRequest::Authenticate(_)) {
                 Caller::NoToken
             } else if self.random.one_in(4) {
@@ -159,10 +182,10 @@ impl Users {
 
     /// Where etcd is spared, a revocation replaces a second grant for a range that shares its key with another. etcd's result would
     /// depend on their order.
-    fn without_ambiguity(&self, request: AuthRequest, spares_etcd: bool) -> AuthRequest {
+    fn without_ambiguity(&self, request: AuthRequest) -> AuthRequest {
         if let AuthRequest::RoleGrantPermission(grant) = &request
             && let Some(Permission { key, range_end, .. }) = grant.perm.clone()
-            && spares_etcd
+            && self.spares_etcd_grants
             && self.granted.contains(&(grant.name.clone(), key.clone(), range_end.clone()))
             && self.granted.iter().filter(|it| it.0 == grant.name && it.1 == key).count() > 1
         {
@@ -408,7 +431,10 @@ fn permission_for(
 }
 
 /// Creates users with a role each and roles with permissions, enables authentication, and logs in every user.
-fn setup_requests() -> VecDeque<AuthRequest> {
+fn setup_requests(
+    large_role: &[(&'static [u8], &'static [u8])],
+    random: &mut Random,
+) -> VecDeque<AuthRequest> {
     let mut requests = VecDeque::new();
     for name in USERS_AT_START {
         requests.push_back(AuthRequest::UserAdd(pb::AuthUserAddRequest {
@@ -417,15 +443,13 @@ fn setup_requests() -> VecDeque<AuthRequest> {
             ..Default::default()
         }));
     }
-    let mut random = Random::new(1);
     for (user, role) in [(ROOT, ROOT), ("ann", "reader"), ("bob", "writer"), ("eve", LARGE_ROLE)] {
         requests.push_back(AuthRequest::RoleAdd(pb::AuthRoleAddRequest { name: role.to_owned() }));
         if role == LARGE_ROLE {
-            requests.extend(
-                MANY_RANGES.iter().map(|range| grant(role, permission_for(*range, &mut random))),
-            );
+            requests
+                .extend(large_role.iter().map(|range| grant(role, permission_for(*range, random))));
         } else {
-            requests.extend([(); 2].map(|()| grant(role, permission(&mut random))));
+            requests.extend([(); 2].map(|()| grant(role, permission(random))));
         }
         requests.push_back(AuthRequest::UserGrantRole(pb::AuthUserGrantRoleRequest {
             user: user.to_owned(),

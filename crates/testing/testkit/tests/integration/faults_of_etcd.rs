@@ -36,15 +36,21 @@ fn delete_then_put_is_refused_only_while_a_member_may_run_etcd() {
     let Some(etcd) = embed::are_there_or_skip().then(|| embed::find("3.5").unwrap()) else {
         return;
     };
-    let delete = pb::DeleteRangeRequest { key: "a".into(), range_end: "\0".into(), prev_kv: false };
-    let put = pb::PutRequest { key: "b".into(), ..Default::default() };
-    let ops = [Op::RequestDeleteRange(delete), Op::RequestPut(put)];
-    let success = ops.map(|op| pb::RequestOp { request: Some(op) }).into();
-    let request = pb::TxnRequest { success, ..Default::default() };
+    let delete_then_put = |ignore_value| {
+        let delete =
+            pb::DeleteRangeRequest { key: "a".into(), range_end: "\0".into(), prev_kv: false };
+        let put = pb::PutRequest { key: "b".into(), ignore_value, ..Default::default() };
+        let ops = [Op::RequestDeleteRange(delete), Op::RequestPut(put)];
+        let success = ops.map(|op| pb::RequestOp { request: Some(op) }).into();
+        pb::TxnRequest { success, ..Default::default() }
+    };
+    let request = delete_then_put(false);
     let mut site = Site::running(3, &[]);
     txn(&site, &request).unwrap();
     site.stop(2);
     txn(&site, &request).unwrap();
+    // etcd would crash when it catches up.
+    assert!(txn(&site, &delete_then_put(true)).unwrap_err().contains("key not found"));
     site.start_program(2, &etcd, &[], &[]);
     let is_refused =
         |site: &Site| txn(site, &request).is_err_and(|error| error.contains("duplicate key"));
@@ -53,6 +59,9 @@ fn delete_then_put_is_refused_only_while_a_member_may_run_etcd() {
     assert!(is_refused(&site));
     site.start(2, &[]);
     site.wait_until(2, "the txn is accepted", || txn(&site, &request).is_ok());
+    let add = "member add new --learner --peer-urls=http://127.0.0.1:1";
+    site.wait_until(0, "the learner is added", || site.ctl(0, add).is_ok());
+    txn(&site, &request).unwrap();
 }
 
 #[test]
@@ -70,8 +79,7 @@ fn doctor_finds_a_permission_that_etcd_has_not_lowered_and_a_new_grant_repairs_i
     }
     let is_reported = || {
         site.ctl(0, "role list").unwrap();
-        let (Ok(report) | Err(report)) = site.ctl(0, "doctor");
-        report.contains("may allow more than was last granted")
+        site.doctor(0).contains("may allow more than was last granted")
     };
     assert!(is_reported());
     site.ctl(0, "role grant-permission app --prefix read /app").unwrap();

@@ -203,6 +203,13 @@ impl Site {
         run(etcdctl.args(["--dial-timeout=30s", "--command-timeout=30s"]), arguments)
     }
 
+    /// Returns the report of `etcdctl doctor`, whatever it has found.
+    pub(crate) fn doctor(&self, member: usize) -> String {
+        let mut etcdctl = Command::new(&self.ours.etcdctl);
+        etcdctl.args(&self.ctl_flags).args(["--endpoints", &self.client_url(member), "doctor"]);
+        String::from_utf8(etcdctl.timed_output().unwrap().stdout).unwrap()
+    }
+
     pub(crate) fn utl(&self, arguments: &str) -> String {
         run(&mut Command::new(self.ours.etcdutl.as_ref().unwrap()), arguments).unwrap()
     }
