@@ -36,7 +36,7 @@ class Action(ActionBase):
         """`hostvars` lacks the variables of the play, which has those of `import_playbook`. They may refer to the host's own."""
         hostvars = task_vars["hostvars"]
         # ansible-core 2.14 lacks Task.get_play.
-        block = self._task._parent
+        block: Any = self._task._parent
         while not getattr(block, "_play", None):
             block = block._parent
         names = {*block._play.vars, *self._task.get_vars(), *(set(task_vars) - set(hostvars[task_vars["inventory_hostname"]]))}

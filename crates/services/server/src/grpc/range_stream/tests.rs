@@ -94,7 +94,7 @@ async fn range_stream_pages_make_up_the_range() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn range_stream_sort_target_without_order_sorts_each_page() {
+async fn range_stream_sort_target_without_order_sorts_all_keys() {
     let dir = tempfile::tempdir().unwrap();
     let (member, mut client) = start(dir.path(), "3.7").await;
     for number in 0..25 {
@@ -106,11 +106,11 @@ async fn range_stream_sort_target_without_order_sorts_each_page() {
     // A single page equals the response of `Range`.
     let (messages, _) = stream(&mut client, &by_value(7)).await;
     assert_eq!(messages, [client.range(by_value(7)).await.unwrap().into_inner()]);
-    // Several pages contain each key once, although the last key of a page is not its greatest.
+    // Several pages contain each key once, in that order.
     let (messages, error) = stream(&mut client, &by_value(0)).await;
     assert_eq!(error, None);
     let keys = messages.iter().flat_map(|message| &message.kvs).map(|pair| pair.key.clone());
-    let expected = (0..10).rev().chain((10..25).rev()).map(|number| format!("k{number:03}"));
+    let expected = (0..25).rev().map(|number| format!("k{number:03}"));
     assert!(keys.eq(expected), "{messages:?}");
     assert_eq!(messages.last().unwrap().count, 25);
     member.stop().await;
