@@ -57,6 +57,8 @@ pub struct Setup {
     pub hard_state: HardState,
     /// The entries up to the snapshot that can be read from the WAL, as [`MemoryStorage::restore_evicted`] takes them.
     pub evicted: Vec<EntryId>,
+    /// The last entry of the newest raft snapshot on disk. The log may be compacted up to it.
+    pub compactable: LogIndex,
     /// The log's entries after the snapshot.
     pub entries: Vec<Entry>,
     /// Entries up to this one are not handed out to the state machine again: it has applied them.
@@ -323,7 +325,7 @@ impl Replica {
             proposed: Proposed::default(),
             status: Status::default(),
             transfers: BTreeMap::new(),
-            retention: Retention::new(setup.election_ticks),
+            retention: Retention::new(setup.election_ticks, setup.compactable),
             limits,
             unwritten_bytes: 0,
             sole_member_since: None,
@@ -339,6 +341,17 @@ impl Replica {
     /// Says whether the WAL may lose an entry soon after it is applied. More entries then stay in memory.
     pub fn set_wal_purged_early(&mut self, is_early: bool) {
         self.retention.is_wal_purged_early = is_early;
+    }
+
+    /// Says after which entry a follower should catch up from the WAL, even if a raft snapshot covers what it lacks.
+    pub fn set_wal_serves_after(&mut self, after: LogIndex) {
+        self.retention.wal_serves_after = after;
+    }
+
+    /// Returns the last entry up to which the raft snapshots allow compaction.
+    #[must_use]
+    pub fn compactable(&self) -> LogIndex {
+        self.retention.compactable
     }
 
     /// Turns thrifty replication on. See [`Core::set_batch_interval`].

@@ -21,6 +21,9 @@
 //! follower needs another database, and the entries after that one. Nothing is kept for a follower that was removed or whose next
 //! entry is already compacted, and nothing for any follower when leadership ends.
 //!
+//! An absent follower holds nothing. But the entries that the WAL has anyway stay in the log, evicted, as far as sending them is cheaper
+//! than sending the database ([`Retention::wal_serves_after`]). That costs no memory, and every member does it.
+//!
 //! Memory is only a cache. Entries beyond its limits are evicted, and read from the WAL for a follower that needs them. The WAL keeps
 //! them as far as its disk allows ([`Retention::needed_after`]). A WAL that is purged early may keep almost none, so memory then holds
 //! the last `Limits::spare_bytes_without_wal` instead. Every member does that, because any may lead when an absent follower returns.
@@ -48,11 +51,13 @@ pub(crate) struct Retention {
     now: u64,
     election_ticks: u64,
     /// The last entry that is in a raft snapshot on disk and older than the catch-up entries.
-    compactable: LogIndex,
+    pub(crate) compactable: LogIndex,
     /// Tick until which entries are kept for each follower, even if it is silent.
     kept_until: BTreeMap<NodeId, u64>,
     /// Whether the WAL may lose an entry soon after it is applied.
     pub(crate) is_wal_purged_early: bool,
+    /// The entries after this one stay in the log, because a follower should get them from the WAL.
+    pub(crate) wal_serves_after: LogIndex,
 }
 
 /// Log entries to remove.
@@ -65,13 +70,14 @@ pub(crate) struct LogCompaction {
 }
 
 impl Retention {
-    pub(crate) fn new(election_ticks: u32) -> Self {
+    pub(crate) fn new(election_ticks: u32, compactable: LogIndex) -> Self {
         Self {
             now: 0,
             election_ticks: u64::from(election_ticks),
-            compactable: LogIndex::ZERO,
+            compactable,
             kept_until: BTreeMap::new(),
             is_wal_purged_early: false,
+            wal_serves_after: LogIndex(u64::MAX),
         }
     }
 
@@ -116,13 +122,18 @@ impl Retention {
         };
         let storage = core.storage();
         let size_bytes = storage.size_bytes();
-        if self.compactable < storage.first_index() && size_bytes <= spare_bytes {
+        // The first entry goes in any case, so that a new member gets a snapshot.
+        let unserved = self.compactable.min(self.wal_serves_after.max(LogIndex(1)));
+        if unserved < storage.first_index()
+            && self.compactable < storage.first_in_memory()
+            && size_bytes <= spare_bytes
+        {
             return None;
         }
         let applied = core.applied_index();
         let not_lacked = |first| self.lacked_after(core, first).fold(applied, LogIndex::min);
-        let compact = self.compactable.min(not_lacked(storage.first_index()));
-        let mut evict = compact;
+        let mut evict = self.compactable.min(not_lacked(storage.first_index()));
+        let compact = evict.min(unserved);
         // Remove a quarter at once, so that the log is not searched again with every new entry.
         if size_bytes > spare_bytes {
             let not_lacked = not_lacked(storage.first_in_memory());

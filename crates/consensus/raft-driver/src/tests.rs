@@ -13,6 +13,7 @@ fn start() -> Replica {
         applied: LogIndex::ZERO,
         bootstrap: vec![Peer { id: NodeId(1), context: Bytes::from_static(b"{}") }],
         evicted: Vec::new(),
+        compactable: LogIndex::ZERO,
         omits_bootstrap_ids: false,
         election_ticks: 10,
         pre_vote: true,

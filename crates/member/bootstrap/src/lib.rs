@@ -235,6 +235,8 @@ pub struct Restart {
     pub lacked_database: bool,
     /// Whether a restore has written these files, and the member has not taken part in an election since.
     pub is_just_restored: bool,
+    /// Whether the WAL still has the segment that a restore has written.
+    pub has_restore_in_wal: bool,
     /// Whether no other member votes at the end of the log.
     pub is_only_voter: bool,
 }
@@ -423,6 +425,7 @@ fn setup(options: &Options, member_id: u64) -> Setup {
         applied: LogIndex::ZERO,
         bootstrap: Vec::new(),
         evicted: Vec::new(),
+        compactable: LogIndex::ZERO,
         omits_bootstrap_ids: options
             .asked_version
             .unwrap_or(options.machine.version)

@@ -104,6 +104,9 @@ fn needs_snap_file(writer: &Writer, options: &Options) -> bool {
 /// The raft snapshot to start from, and the damage that the search for it has passed.
 struct Base {
     snapshot: raftpb::Snapshot,
+    /// The entries up to the snapshot that the WAL still has, as [`wal::Terms::up_to`] returns them.
+    older: Vec<(u64, u64)>,
+    has_restore_in_wal: bool,
     broken_snapshots: Vec<(String, String)>,
     ignored_damage: Vec<wal::Error>,
 }
@@ -111,10 +114,13 @@ struct Base {
 impl Base {
     fn find(dirs: &Dirs, needs_file: bool) -> Result<Self, Error> {
         // Only the whole WAL tells which snapshots are valid. Without snapshots, it is read once, by `Log::read`.
-        let (valid, ignored_damage) = match wal::snap::names(&dirs.snap)?.is_empty() && needs_file {
-            true => Default::default(),
-            false => wal::scan_snapshots(&dirs.wal_parent, &dirs.wal_name)?,
-        };
+        let wal::Scan { snapshots: valid, terms, skipped: ignored_damage } =
+            match wal::snap::names(&dirs.snap)?.is_empty() && needs_file {
+                true => Default::default(),
+                false => wal::scan_snapshots(&dirs.wal_parent, &dirs.wal_name)?,
+            };
+        // No leader has term 1.
+        let has_restore_in_wal = valid.iter().any(|record| record.term == 1);
         let newest = wal::snap::find_newest(&dirs.snap, &valid)?;
         let mut snapshot = newest.loaded.map(|loaded| loaded.snapshot).unwrap_or_default();
         if !needs_file
@@ -126,7 +132,14 @@ impl Base {
             let metadata = raftpb::SnapshotMetadata { conf_state, index, term };
             snapshot = raftpb::Snapshot { data: None, metadata };
         }
-        Ok(Self { snapshot, broken_snapshots: newest.broken, ignored_damage })
+        let older = terms.up_to((snapshot.metadata.index, snapshot.metadata.term));
+        Ok(Self {
+            snapshot,
+            older,
+            has_restore_in_wal,
+            broken_snapshots: newest.broken,
+            ignored_damage,
+        })
     }
 }
 
@@ -134,6 +147,8 @@ impl Base {
 struct Log {
     metadata: Metadata,
     snapshot: raftpb::Snapshot,
+    /// See [`Base::older`].
+    older: Vec<(u64, u64)>,
     recovered: Recovered,
     repairs: Box<Repairs>,
     details: Restart,
@@ -142,7 +157,7 @@ struct Log {
 impl Log {
     /// Locks and reads the WAL. `applied` is the last entry in the database.
     fn read(dirs: &Dirs, options: &Options, base: Base, applied: u64) -> Result<Self, Error> {
-        let Base { snapshot, broken_snapshots, ignored_damage } = base;
+        let Base { snapshot, older, has_restore_in_wal, broken_snapshots, ignored_damage } = base;
         let start = wal_record(&snapshot);
         // The server has to see the last one again: it may have removed this member from the cluster.
         let last = applied.saturating_sub(1);
@@ -151,8 +166,8 @@ impl Log {
             Wal::read_locked(&dirs.wal_parent, &dirs.wal_name, &start, &options.wal, applied)?;
         let metadata = log_metadata(&recovered.metadata, dirs)?;
         let repairs = Repairs { wal, broken_snapshots, install: None, commits_database: false };
-        let details = Restart { ignored_damage, ..Restart::default() };
-        Ok(Self { metadata, snapshot, recovered, repairs: Box::new(repairs), details })
+        let details = Restart { ignored_damage, has_restore_in_wal, ..Restart::default() };
+        Ok(Self { metadata, snapshot, older, recovered, repairs: Box::new(repairs), details })
     }
 
     /// Whether `etcdctl backup` has written this log.
@@ -284,7 +299,12 @@ impl Log {
         setup.applied = setup.snapshot.metadata.index;
         let id = |term, index| EntryId { term: Term(term), index: LogIndex(index) };
         let of_terms = entries.chunk_by(|a, b| a.term == b.term).filter_map(<[_]>::last);
-        setup.evicted = vec![id(base.term, base.index)];
+        setup.compactable = LogIndex(base.index);
+        let older = self.older.iter().filter(|(index, _)| *index < base.index);
+        setup.evicted = older
+            .map(|&(index, term)| id(term, index))
+            .chain([id(base.term, base.index)])
+            .collect();
         setup.evicted.extend(of_terms.map(|last| id(last.term, last.index)));
         Ok(())
     }

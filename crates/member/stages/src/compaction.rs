@@ -1,10 +1,10 @@
 //! Compactions in the background: short steps that take turns with the commits.
 //!
-//! A compaction reads every row up to its revision, from disk if the database is larger than the page cache. So the committer runs
+//! A compaction reads the rows that it deletes, from disk if the database is larger than the page cache. So the committer runs
 //! each [`Step`], and the apply stage only buffers the deletions that come back in [`Stepped`]. The apply stage owns the `Scheduler`.
 //! The compaction travels with its step, and no database is installed or defragmented meanwhile.
 //!
-//! A compaction visits at most `Policy::compaction_batch` rows in each `Policy::compaction_pause`. It divides them into short steps, because a
+//! A compaction deletes at most `Policy::compaction_batch` rows in each `Policy::compaction_pause`. It divides them into short steps, because a
 //! thread that is woken for a put may have to wait for the step's core. The pause after a step is never shorter than
 //! that of [`crate::pace`]. A step that had to wait for a commit is larger, so that a compaction keeps its pace
 //! under load. A row that cannot be read ends the compaction.
@@ -137,24 +137,25 @@ impl Scheduler {
     }
 
     /// Buffers the deletions of a step. Returns the summary if the compaction has finished.
+    ///
+    /// `paced` is the pause of [`crate::pace`]. `pause` also keeps the rate of the flags, which does not apply to the hash.
     pub(crate) fn step_ended(
         &mut self,
         stepped: Stepped,
         writer: &mut backend::Writer,
-        pause: Duration,
+        (paced, pause): (Duration, Duration),
         env: &mut impl Environment,
     ) -> Result<Option<CompactionDone>, StorageError> {
         let Stepped { compaction, result, .. } = stepped;
         self.stepping = None;
         let (step, begin) = (result?, env.now());
         let mut rows = 0;
-        if let CompactionStep::Delete { rows: deleted, kept_bytes, .. } = &step
-            && !deleted.is_empty()
-        {
+        if let CompactionStep::Delete { rows: deleted, kept_bytes, .. } = &step {
             rows = deleted.len();
             self.rewritten_bytes += kept_bytes;
         }
-        let pause = if step.wants_pause() { pause } else { Duration::ZERO };
+        let least = if step == CompactionStep::Hashed { paced } else { Duration::ZERO };
+        let pause = if step.wants_pause() { pause } else { least };
         let has_finished = step.apply(writer).is_break();
         let end = env.now();
         env.compaction_stepped(rows, end.saturating_sub(begin));

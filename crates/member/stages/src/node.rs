@@ -175,7 +175,7 @@ impl<W> NodeLoop<W> {
     /// Starts a member, with both stages inline.
     #[must_use]
     pub fn new(
-        replica: Replica,
+        mut replica: Replica,
         log: LogWriter,
         apply: ApplyStage<W>,
         heartbeat: Duration,
@@ -184,7 +184,9 @@ impl<W> NodeLoop<W> {
     ) -> Self {
         let election_ticks = election.as_nanos() / heartbeat.as_nanos().max(1);
         let election_ticks = u32::try_from(election_ticks).unwrap_or(u32::MAX);
+        replica.set_wal_serves_after(LogIndex(log.volumes().wal_serves_after()));
         Self {
+            recorded_snapshot: replica.compactable(),
             replica,
             volumes: log.volumes().clone(),
             stages: Stages::Inline(Box::new((log, apply))),
@@ -202,7 +204,6 @@ impl<W> NodeLoop<W> {
             has_ended: false,
             wanted: Vec::new(),
             effects: Vec::new(),
-            recorded_snapshot: LogIndex::ZERO,
             held_after: None,
             writes_under_way: 0,
             persisted: Vec::new(),
@@ -350,6 +351,7 @@ impl<W> NodeLoop<W> {
         // First, so that the heartbeats of this tick carry the request.
         self.renew_authority(now);
         self.replica.set_wal_purged_early(self.volumes.is_wal_purged_early());
+        self.replica.set_wal_serves_after(LogIndex(self.volumes.wal_serves_after()));
         for _ in 0..ticks.count {
             self.replica.handle(raft_driver::Input::Tick, &mut self.wanted);
         }

@@ -109,6 +109,9 @@ struct Reported {
     old_segments: AtomicU64,
     wal_unused_bytes: AtomicU64,
     is_wal_purged_early: AtomicBool,
+    wal_serves_after: AtomicU64,
+    /// 0 if there is no quota.
+    quota_bytes: AtomicU64,
     wal_waits: AtomicBool,
     commit_waits: AtomicBool,
     download_waits: AtomicBool,
@@ -182,6 +185,24 @@ impl Volumes {
 
     pub(crate) fn set_wal_purged_early(&self, is_early: bool) {
         self.reported.is_wal_purged_early.store(is_early, Ordering::Relaxed);
+    }
+
+    /// Returns the entry after which a follower should catch up from the WAL, as the log writer last reported.
+    pub(crate) fn wal_serves_after(&self) -> u64 {
+        self.reported.wal_serves_after.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_wal_serves_after(&self, index: u64) {
+        self.reported.wal_serves_after.store(index, Ordering::Relaxed);
+    }
+
+    /// Sets the quota of the database. Call it before the log writer is created, and after each change.
+    pub fn set_quota(&self, bytes: Option<u64>) {
+        self.reported.quota_bytes.store(bytes.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(crate) fn quota_bytes(&self) -> Option<u64> {
+        Some(self.reported.quota_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     pub(crate) fn set_wal_unused(&self, bytes: u64) {

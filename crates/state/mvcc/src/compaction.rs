@@ -3,25 +3,25 @@
 //! ```text
 //!   Store::compact(R)       scheduledCompactRev = R; readers and watchers see R at once
 //!   step ... step           1. wait until no reader is below R          (readers take milliseconds)
-//!                           2. remove old revisions from the index, a few leaves at a time, under short locks
-//!                           3. delete the rows up to R that the index no longer contains
-//!   last step               finishedCompactRev = R; the hash over the rows is cached
+//!                           2. move old revisions from the index to the obsolete rows, a few leaves at a time, under short locks
+//!                           3. hash all rows up to R, if that hash is wanted (see `hash`)
+//!                           4. delete the obsolete rows, oldest first
+//!   last step               finishedCompactRev = R; the hash is cached
 //! ```
 //!
 //! [`Compaction::step`] runs on any thread. It only reads rows, and changes the index. The owner of the backend's writer
 //! applies the deletions that it returns, which costs little. The caller chooses the size of each step and the pauses between
-//! them. After a crash, work is repeated with the same result, because the remaining rows alone determine which of them stay.
+//! them. After a crash, work is repeated with the same result, because the remaining rows alone determine which of them stay. That needs
+//! the order: a put that outlived its tombstone would bring its key back.
 //!
-//! Upstream: server/mvcc/kvstore_compaction.go (3.5.30), with its batches of 1000 rows and pauses of 10 ms.
+//! Upstream: server/mvcc/kvstore_compaction.go (3.5.30), with its batches of 1000 rows and pauses of 10 ms. Differs: etcd reads all rows,
+//! and counts those that stay towards a batch too.
 
-use std::{
-    ops::{Bound, ControlFlow},
-    sync::Arc,
-};
+use std::{cmp::Reverse, collections::BinaryHeap, ops::Bound, ops::ControlFlow, sync::Arc};
 
 use backend::schema::{Revision, RowKey, meta};
 
-use crate::{StorageError, hash::KvHasher, packed::LEAF_KEYS, row::key_of, shared::Shared};
+use crate::{StorageError, hash::KvHasher, packed::LEAF_KEYS, shared::Shared};
 
 /// Number of index keys that are processed in the time of one row lookup.
 const KEYS_PER_ROW_LOOKUP: usize = 16;
@@ -29,8 +29,29 @@ const KEYS_PER_ROW_LOOKUP: usize = 16;
 /// Index leaves processed under one lock: about 20 microseconds, unless much history is removed.
 const LEAVES_PER_LOCK: usize = 8;
 
-/// Size of a row in its page without its value: its key and its element.
-const ROW_OVERHEAD_BYTES: u64 = 33;
+/// Rows that are prefetched together.
+const PREFETCHED_ROWS: usize = 256;
+
+/// The rows that are no longer in the index, but still in the database. The store owns them, so that the next compaction deletes them if
+/// one is dropped.
+#[derive(Debug, Default)]
+pub(crate) struct ObsoleteRows(BinaryHeap<Reverse<RowKey>>);
+
+impl ObsoleteRows {
+    fn add(&mut self, rows: &[RowKey]) {
+        self.0.extend(rows.iter().copied().map(Reverse));
+    }
+
+    /// Takes the oldest rows, in order.
+    fn take(&mut self, count: usize) -> Vec<RowKey> {
+        let rows: Vec<_> =
+            std::iter::from_fn(|| self.0.pop()).take(count).map(|row| row.0).collect();
+        if self.0.is_empty() {
+            self.0.shrink_to_fit();
+        }
+        rows
+    }
+}
 
 /// A compaction in progress.
 #[derive(Debug)]
@@ -51,9 +72,13 @@ enum Phase {
     Index {
         cursor: Box<[u8]>,
     },
-    /// Finds obsolete rows after this one.
-    Rows {
+    /// Hashes the rows after this one.
+    Hash {
         after: Bound<Revision>,
+        hasher: KvHasher,
+    },
+    /// Deletes the obsolete rows.
+    Rows {
         hasher: Option<KvHasher>,
     },
     Done,
@@ -68,13 +93,15 @@ pub enum CompactionStep {
         /// A reader below the revision has to finish first, so pause before the next step.
         is_waiting: bool,
     },
-    /// Delete these rows (possibly none), and call `step` again.
+    /// Rows were read for the hash. There is nothing to apply; call `step` again.
+    Hashed,
+    /// Delete these rows, and call `step` again.
     Delete {
         /// Keys of the rows.
         rows: Vec<RowKey>,
-        /// The step reached its limit of rows: pause before the next one, as etcd does.
+        /// The step reached one of its limits: pause before the next one, as etcd does.
         is_full: bool,
-        /// Size of the rows that stay between them. The commit of the deletions may have to write those again.
+        /// Size of the rows that stay in their leaves. The commit of the deletions writes those again.
         kept_bytes: u64,
     },
     /// The compaction at this revision is complete. Drop it once this is applied.
@@ -93,14 +120,16 @@ impl CompactionStep {
         match self {
             CompactionStep::Again { is_waiting } => *is_waiting,
             CompactionStep::Delete { is_full, .. } => *is_full,
-            CompactionStep::Finished { .. } | CompactionStep::Abandoned => false,
+            CompactionStep::Hashed
+            | CompactionStep::Finished { .. }
+            | CompactionStep::Abandoned => false,
         }
     }
 
     /// Applies the step to the backend. Returns `Continue` if more steps are needed. For the owner of the writer.
     pub fn apply(self, writer: &mut backend::Writer) -> ControlFlow<()> {
         match self {
-            CompactionStep::Again { .. } => ControlFlow::Continue(()),
+            CompactionStep::Again { .. } | CompactionStep::Hashed => ControlFlow::Continue(()),
             CompactionStep::Delete { rows, .. } => {
                 for row in rows {
                     writer.delete_row(row);
@@ -151,86 +180,52 @@ impl Compaction {
             self.phase = Phase::Done;
             return Ok(CompactionStep::Abandoned);
         }
+        let (shared, revision, limit) = (&*self.shared, self.revision, limit.max(1));
         match &mut self.phase {
             Phase::Waiting => {
-                let mut content = self.shared.content_mut();
+                let mut content = shared.content_mut();
                 // No reader can register while this write lock is held. Later readers see that the index is incomplete.
-                let is_waiting = self.shared.lowest_pin().is_some_and(|pin| pin < self.revision);
+                let is_waiting = shared.lowest_pin().is_some_and(|pin| pin < revision);
                 if !is_waiting {
-                    content.index.begin_compaction(self.revision);
+                    shared.obsolete.lock().add(&content.index.begin_compaction(revision));
                     self.phase = Phase::Index { cursor: Box::default() };
                 }
                 Ok(CompactionStep::Again { is_waiting })
             }
             Phase::Index { cursor } => {
-                let mut leaves =
-                    limit.div_ceil(LEAF_KEYS).saturating_mul(KEYS_PER_ROW_LOOKUP).max(1);
-                let mut has_more = true;
-                while has_more && leaves > 0 {
-                    // Lock the index for a few leaves at a time, because a put may have to wait.
-                    let now = leaves.min(LEAVES_PER_LOCK);
-                    leaves -= now;
-                    let index = &mut self.shared.content_mut().index;
-                    has_more = index.compact_leaves(cursor, now, self.revision);
-                }
-                if !has_more {
-                    let hasher = self.previous.map(|previous| {
-                        let index = &self.shared.content().index;
-                        KvHasher::of_compaction(index, self.revision, previous)
-                    });
-                    self.phase = Phase::Rows { after: Bound::Unbounded, hasher };
+                if !compact_index(shared, cursor, revision, limit) {
+                    self.phase = self.phase_after_index();
                 }
                 Ok(CompactionStep::Again { is_waiting: false })
             }
-            Phase::Rows { .. } => self.step_rows(limit.max(1), kept_bytes_max),
+            Phase::Hash { after, hasher } => {
+                if !hash_rows(shared, after, hasher, revision, limit)? {
+                    self.phase = Phase::Rows { hasher: Some(hasher.clone()) };
+                }
+                Ok(CompactionStep::Hashed)
+            }
+            Phase::Rows { hasher } => {
+                if let Some(step) = next_deletions(shared, limit, kept_bytes_max)? {
+                    return Ok(step);
+                }
+                if let Some(hasher) = hasher {
+                    shared.hashes().store(hasher.finish());
+                }
+                self.phase = Phase::Done;
+                Ok(CompactionStep::Finished { revision })
+            }
             Phase::Done => Ok(CompactionStep::Abandoned),
         }
     }
 
-    fn step_rows(
-        &mut self,
-        limit: usize,
-        kept_bytes_max: u64,
-    ) -> Result<CompactionStep, StorageError> {
-        let Phase::Rows { after, hasher } = &mut self.phase else {
-            return Ok(CompactionStep::Abandoned);
+    fn phase_after_index(&self) -> Phase {
+        let db_bytes = self.shared.backend.view().size().in_use_bytes;
+        let is_wanted = self.shared.hashes().is_wanted(db_bytes);
+        let Some(previous) = self.previous.filter(|_| is_wanted) else {
+            return Phase::Rows { hasher: None };
         };
-        let view = self.shared.backend.view().for_rewrite();
-        let end = Bound::Excluded(Revision::first_of(self.revision.saturating_add(1)));
-        let mut delete = Vec::new();
-        let (mut seen, mut kept_bytes, mut is_full) = (0, 0, false);
-        for row in view.rows((*after, end))? {
-            let (key, value) = row?;
-            seen += 1;
-            // The index is locked only for each lookup: reading the row may wait for the disk, and a put would wait too.
-            let content = || self.shared.content();
-            if let Some(hasher) = hasher {
-                hasher
-                    .add(key, &value, |user_key| content().index.kept_at(user_key, self.revision))
-                    .map_err(|error| error.within(&view))?;
-            }
-            let user_key = key_of(&value)
-                .map_err(|malformed| StorageError::row(key.revision, malformed.0).within(&view))?;
-            if content().index.keeps(user_key, key.revision, self.revision) {
-                kept_bytes += value.len() as u64 + ROW_OVERHEAD_BYTES;
-            } else {
-                delete.push(key);
-            }
-            *after = Bound::Excluded(key.revision);
-            is_full = seen == limit || kept_bytes > kept_bytes_max;
-            if is_full {
-                break;
-            }
-        }
-        if is_full || !delete.is_empty() {
-            // If this step was not full, the next one finds no row and finishes.
-            return Ok(CompactionStep::Delete { rows: delete, is_full, kept_bytes });
-        }
-        if let Some(hasher) = hasher {
-            self.shared.hashes().store(hasher.finish());
-        }
-        self.phase = Phase::Done;
-        Ok(CompactionStep::Finished { revision: self.revision })
+        let hasher = KvHasher::of_compaction(&self.shared.content().index, self.revision, previous);
+        Phase::Hash { after: Bound::Unbounded, hasher }
     }
 
     /// Runs all steps at once, for tests and for tools that are the only users of the backend.
@@ -241,4 +236,74 @@ impl Compaction {
         while self.step(limit)?.apply(writer).is_continue() {}
         Ok(())
     }
+}
+
+/// Compacts the next leaves of the index. Returns whether there are more.
+fn compact_index(shared: &Shared, cursor: &mut Box<[u8]>, revision: i64, limit: usize) -> bool {
+    let mut leaves = limit.div_ceil(LEAF_KEYS).saturating_mul(KEYS_PER_ROW_LOOKUP);
+    let (mut obsolete, mut has_more) = (Vec::new(), true);
+    while has_more && leaves > 0 {
+        // Lock the index for a few leaves at a time, because a put may have to wait.
+        let now = leaves.min(LEAVES_PER_LOCK);
+        leaves -= now;
+        has_more = shared.content_mut().index.compact_leaves(cursor, now, revision, &mut obsolete);
+    }
+    shared.obsolete.lock().add(&obsolete);
+    has_more
+}
+
+/// Hashes the next rows up to `revision`. Returns whether there may be more.
+fn hash_rows(
+    shared: &Shared,
+    after: &mut Bound<Revision>,
+    hasher: &mut KvHasher,
+    revision: i64,
+    limit: usize,
+) -> Result<bool, StorageError> {
+    let view = shared.backend.view().for_rewrite();
+    let end = Bound::Excluded(Revision::first_of(revision.saturating_add(1)));
+    let mut count = 0;
+    for row in view.rows((*after, end))?.take(limit) {
+        let (key, value) = row?;
+        // The index is locked only for each lookup: reading the row may wait for the disk, and a put would wait too.
+        hasher
+            .add(key, &value, |user_key| shared.content().index.kept_at(user_key, revision))
+            .map_err(|error| error.within(&view))?;
+        (*after, count) = (Bound::Excluded(key.revision), count + 1);
+    }
+    Ok(count == limit)
+}
+
+/// Takes the next obsolete rows, if there are any. It reads their leaves, so that the commit finds them cached and intact.
+fn next_deletions(
+    shared: &Shared,
+    limit: usize,
+    kept_bytes_max: u64,
+) -> Result<Option<CompactionStep>, StorageError> {
+    let view = shared.backend.view().for_rewrite();
+    let (mut cost, mut rows) = (view.deletion_cost()?, Vec::new());
+    let mut count_fitting = |next: &[RowKey]| -> Result<usize, backend::Error> {
+        view.prefetch_rows(next)?;
+        for (count, row) in next.iter().enumerate() {
+            if !cost.add(*row, kept_bytes_max)? {
+                return Ok(count);
+            }
+        }
+        Ok(next.len())
+    };
+    let is_full = loop {
+        let next = shared.obsolete.lock().take(PREFETCHED_ROWS.min(limit - rows.len()));
+        if next.is_empty() {
+            break rows.len() == limit;
+        }
+        let count = count_fitting(&next)
+            .inspect_err(|_| shared.obsolete.lock().add(&[&rows[..], &next].concat()))?;
+        rows.extend(&next[..count]);
+        if count < next.len() {
+            shared.obsolete.lock().add(&next[count..]);
+            break true;
+        }
+    };
+    let kept_bytes = cost.kept_bytes();
+    Ok((!rows.is_empty()).then_some(CompactionStep::Delete { rows, is_full, kept_bytes }))
 }

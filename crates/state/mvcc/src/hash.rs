@@ -5,9 +5,10 @@
 //!   (if it would remove *every* such row, none is left out), and
 //! - tombstones exactly at the compact revision, which old versions did not keep.
 //!
-//! A finished compaction also stores the hash over the rows that it read, together with the previous compact revision.
+//! A compaction can also store the hash over the rows up to its revision, together with the previous compact revision.
 //! [`HashCache`] keeps the last few. Members compare hashes of the same revision *and* compact revision, so this cache
-//! is part of the behaviour.
+//! is part of the behaviour. That hash reads the whole database, so a large one gets it only if a check of compaction hashes is on. A
+//! member without it responds as after a restart, and the check skips that member.
 //!
 //! Upstream: server/storage/mvcc/hash.go (3.5.30: server/mvcc/hash.go).
 
@@ -23,6 +24,9 @@ use crate::{
 
 /// Number of hashes of finished compactions to keep, as in etcd.
 const CACHED_HASHES_MAX: usize = 10;
+
+/// Up to this size of the database, each compaction computes its hash, as in etcd.
+const ALWAYS_HASHED_BYTES: u64 = 16 << 20;
 
 /// A hash, and the two revisions that it depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,27 +53,42 @@ pub struct HashKv {
 
 /// Hashes of the newest compactions, by revision.
 #[derive(Debug, Default)]
-pub(crate) struct HashCache(Vec<RevisionHash>);
+pub(crate) struct HashCache {
+    hashes: Vec<RevisionHash>,
+    /// How many more compactions of a large database compute their hash.
+    wanted: usize,
+}
 
 impl HashCache {
     pub(crate) fn store(&mut self, hashed: RevisionHash) {
-        self.0.push(hashed);
-        self.0.sort_by_key(|hashed| hashed.revision);
-        let surplus = self.0.len().saturating_sub(CACHED_HASHES_MAX);
-        self.0.drain(..surplus);
+        self.hashes.push(hashed);
+        self.hashes.sort_by_key(|hashed| hashed.revision);
+        let surplus = self.hashes.len().saturating_sub(CACHED_HASHES_MAX);
+        self.hashes.drain(..surplus);
+        self.wanted = self.wanted.saturating_sub(1);
     }
 
     pub(crate) fn clear(&mut self) {
-        self.0.clear();
+        self.hashes.clear();
+    }
+
+    /// Makes at least this many more compactions compute their hash.
+    pub(crate) fn want(&mut self, compactions: usize) {
+        self.wanted = self.wanted.max(compactions);
+    }
+
+    /// Whether a compaction of a database of this size computes its hash.
+    pub(crate) fn is_wanted(&self, db_bytes: u64) -> bool {
+        self.wanted > 0 || db_bytes <= ALWAYS_HASHED_BYTES
     }
 
     /// Returns the hashes, newest first.
     pub(crate) fn newest_first(&self) -> Vec<RevisionHash> {
-        self.0.iter().rev().copied().collect()
+        self.hashes.iter().rev().copied().collect()
     }
 
     fn find(&self, revision: i64) -> Option<RevisionHash> {
-        self.0.iter().copied().find(|hashed| hashed.revision == revision)
+        self.hashes.iter().copied().find(|hashed| hashed.revision == revision)
     }
 }
 

@@ -276,6 +276,11 @@ impl Reader {
         )
     }
 
+    /// Makes at least this many more compactions store a hash, although they then read the whole database.
+    pub fn want_compaction_hashes(&self, compactions: usize) {
+        self.shared.hashes().want(compactions);
+    }
+
     /// Returns the hashes that the last compactions stored, newest first.
     #[must_use]
     pub fn compaction_hashes(&self) -> Vec<RevisionHash> {

@@ -34,6 +34,7 @@ use self::count::RecentCounts;
 use crate::{
     Error, KeyRange, RequestError, Rules, StorageError,
     allowance::Allowance,
+    compaction::ObsoleteRows,
     hash::HashCache,
     index::{Found, KeyIndex},
     range::Retained,
@@ -60,6 +61,8 @@ pub(crate) struct Shared {
     /// Revisions used by readers that work in several steps, with the number of these readers.
     pins: Mutex<BTreeMap<i64, usize>>,
     pub(crate) hashes: Mutex<HashCache>,
+    /// Locked only to add or take rows.
+    pub(crate) obsolete: Mutex<ObsoleteRows>,
     pub(crate) retained: Retained,
     recent_counts: RecentCounts,
 }
@@ -87,6 +90,7 @@ impl Shared {
             compacted: Published::new(compacted.cast_unsigned()),
             pins: Mutex::default(),
             hashes: Mutex::default(),
+            obsolete: Mutex::default(),
             retained: Retained::default(),
             recent_counts: RecentCounts::default(),
         }

@@ -68,6 +68,7 @@ impl Store {
             self.shared.set_current(current);
             self.shared.set_compacted(compacted);
             self.shared.hashes().clear();
+            *self.shared.obsolete.lock() = Default::default();
         }
         let compaction = is_compaction_unfinished.then(|| resume(&self.shared));
         Replaced { compaction, _index: index }

@@ -84,7 +84,7 @@ pub use scan::{Rows, Scan};
 pub use shared::{Reader, Size};
 pub use snapshot::Snapshot;
 pub use summary::Summary;
-pub use view::{Place, RowReader, Value, View};
+pub use view::{DeletionCost, Place, RowReader, Value, View};
 pub use writer::{Consistent, Received, Replaced, Replacement, UnfinishedInstall, Writer};
 
 pub(crate) use open::TMP_PREFIX;

@@ -142,9 +142,13 @@ pub struct RowReader<'v> {
 impl<'v> RowReader<'v> {
     /// Reads a row, like [`View::row`].
     pub fn row(&mut self, key: RowKey) -> Result<Option<Value<'v>>, Error> {
-        if let Some(found) = self.view.pending_row(key) {
-            return Ok(found);
+        match self.view.pending_row(key) {
+            Some(found) => Ok(found),
+            None => self.committed_row(key),
         }
+    }
+
+    fn committed_row(&mut self, key: RowKey) -> Result<Option<Value<'v>>, Error> {
         let encoded = key.encode();
         // Keys written one after the other are often read in that order, so try the next row before seeking.
         let is_next_likely =
@@ -169,6 +173,43 @@ impl<'v> RowReader<'v> {
                 Ok(None)
             }
         }
+    }
+}
+
+/// Size of a row in its leaf without its value: its key and its element.
+const ROW_OVERHEAD_BYTES: u64 = 33;
+
+/// Adds up the size of the rows that stay in the leaves from which others are deleted. A commit writes those again.
+#[derive(Debug)]
+pub struct DeletionCost<'v> {
+    rows: RowReader<'v>,
+    leaf: Option<u64>,
+    kept_bytes: u64,
+}
+
+impl DeletionCost<'_> {
+    /// Counts the deletion of a row; rows must come in ascending order. Returns false, and does not count it, if it is in another leaf and
+    /// the cost exceeds `kept_bytes_max` already.
+    pub fn add(&mut self, key: RowKey, kept_bytes_max: u64) -> Result<bool, Error> {
+        if self.rows.view.pending_row(key).is_some() {
+            return Ok(true);
+        }
+        let Some(value) = self.rows.committed_row(key)? else { return Ok(true) };
+        if self.leaf != self.rows.cursor.leaf() {
+            if self.kept_bytes > kept_bytes_max {
+                return Ok(false);
+            }
+            self.leaf = self.rows.cursor.leaf();
+            self.kept_bytes += self.rows.cursor.leaf_bytes()?;
+        }
+        self.kept_bytes = self.kept_bytes.saturating_sub(value.len() as u64 + ROW_OVERHEAD_BYTES);
+        Ok(true)
+    }
+
+    /// Returns the cost so far.
+    #[must_use]
+    pub fn kept_bytes(&self) -> u64 {
+        self.kept_bytes
     }
 }
 
@@ -221,6 +262,17 @@ impl View {
     /// Returns a reader for many rows. Any order works; ascending order of revision is fastest.
     pub fn row_reader(&self) -> Result<RowReader<'_>, Error> {
         Ok(RowReader { view: self, cursor: self.tree_bucket(Bucket::Key)?.cursor(), at: None })
+    }
+
+    /// Begins to count what the deletion of rows will cost.
+    pub fn deletion_cost(&self) -> Result<DeletionCost<'_>, Error> {
+        Ok(DeletionCost { rows: self.row_reader()?, leaf: None, kept_bytes: 0 })
+    }
+
+    /// Prefetches rows that are about to be read, if the page cache has recently lacked pages of the file.
+    pub fn prefetch_rows(&self, keys: &[RowKey]) -> Result<(), Error> {
+        self.tree_bucket(Bucket::Key)?.prefetch(keys.iter().map(|key| key.encode()));
+        Ok(())
     }
 
     /// Looks up a row in the buffers: `None` if they do not have it, `Some(None)` if they delete it.

@@ -7,7 +7,7 @@
 //! kernel's read-ahead cannot do that.
 
 use crate::Error;
-use crate::page::{BucketHeader, Damage, Page, PageId};
+use crate::page::{BucketHeader, Damage, ELEMENT_BYTES, Page, PageId};
 use crate::snapshot::{OnMiss, Snapshot};
 
 /// Most levels of a tree. Real trees have three or four; with two keys per branch page, 64 levels would hold every
@@ -77,6 +77,34 @@ impl<'tx> Bucket<'tx> {
     #[must_use]
     pub fn page_of(&self, key: &[u8]) -> Option<u64> {
         Some(leaf_for(self.snapshot, self.root_page().ok()?, key, self.on_miss).ok()?.id.0)
+    }
+
+    /// Prefetches the leaves of these keys, if the file is [cold](vfs::File::is_cold). The lookups that follow report any damage.
+    pub fn prefetch(&self, keys: impl Iterator<Item = impl AsRef<[u8]>>) {
+        let Ok(root) = self.root_page() else { return };
+        if root.kind == crate::page::Kind::Leaf || !self.snapshot.file.file.is_cold() {
+            return;
+        }
+        let levels = crate::scan::branch_levels_below(self.snapshot, root);
+        let leaf_of = |key: &[u8]| {
+            let mut page = root;
+            for _ in 0..levels {
+                page = self.snapshot.child(&page, page.child_for(key).ok()?, self.on_miss).ok()?;
+                (page.kind == crate::page::Kind::Branch).then_some(())?;
+            }
+            page.child(page.child_for(key).ok()?).ok()
+        };
+        let mut request = 0..0;
+        for pages in
+            keys.filter_map(|key| leaf_of(key.as_ref())).map(|id| self.snapshot.view.extent(id))
+        {
+            if (request.start..=request.end).contains(&pages.start) {
+                request.end = request.end.max(pages.end);
+            } else {
+                self.snapshot.prefetch(std::mem::replace(&mut request, pages));
+            }
+        }
+        self.snapshot.prefetch(request);
     }
 
     /// A number that applications of bbolt may keep with a bucket; 0 in etcd.
@@ -316,6 +344,21 @@ impl<'tx> Cursor<'tx> {
     #[must_use]
     pub fn is_bucket(&self) -> bool {
         self.is_bucket
+    }
+
+    /// Returns the number of the leaf page that the cursor is on.
+    #[must_use]
+    pub fn leaf(&self) -> Option<u64> {
+        self.path.last().map(|leaf| leaf.page.id.0)
+    }
+
+    /// Returns the size of the entries in that leaf, with their elements. A change of any of them writes them all again.
+    pub fn leaf_bytes(&self) -> Result<u64, Error> {
+        let Some(Level { page, .. }) = self.path.last() else { return Ok(0) };
+        (0..page.count).try_fold(0, |bytes, index| {
+            let element = page.leaf(index).map_err(|d| self.corrupt(d))?;
+            Ok(bytes + (ELEMENT_BYTES + element.key.len() + element.value.len()) as u64)
+        })
     }
 
     /// Returns the raw value of the entry returned last, and its page, to open nested buckets.

@@ -506,7 +506,7 @@ impl Round {
 }
 
 /// Counts the branch pages on the way from a root to its first leaf. All leaves of a tree have the same depth.
-fn branch_levels_below(snapshot: &Snapshot, root: Page<'_>) -> usize {
+pub(crate) fn branch_levels_below(snapshot: &Snapshot, root: Page<'_>) -> usize {
     let first_child = |page: &Page<'_>| {
         let id = page.child(0).ok()?;
         snapshot.prefetch(id.0..id.0.saturating_add(1));

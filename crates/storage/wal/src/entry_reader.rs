@@ -152,11 +152,27 @@ impl EntryReader {
 }
 
 /// The consecutive entries at the end of a log, as ranges with their terms.
-#[derive(Default)]
-struct Terms(Vec<(RangeInclusive<u64>, u64)>);
+#[derive(Debug, Default)]
+pub struct Terms(Vec<(RangeInclusive<u64>, u64)>);
 
 impl Terms {
-    fn add_entry(&mut self, index: u64, term: u64) {
+    /// Returns the index and term of the first entry and of the last one of each term, up to the committed entry `last`. Returns nothing
+    /// if the log lacks that entry. The first may be the place of a snapshot, so only those after it can be read.
+    #[must_use]
+    pub fn up_to(&self, last: (u64, u64)) -> Vec<(u64, u64)> {
+        let Some(place) =
+            self.0.iter().position(|(range, term)| range.contains(&last.0) && *term == last.1)
+        else {
+            return Vec::new();
+        };
+        let first = self.0.first().map(|(range, term)| (*range.start(), *term));
+        let ends = self.0.iter().take(place).map(|(range, term)| (*range.end(), *term));
+        let mut ids: Vec<_> = first.into_iter().chain(ends).chain([last]).collect();
+        ids.dedup();
+        ids
+    }
+
+    pub(crate) fn add_entry(&mut self, index: u64, term: u64) {
         while self.0.pop_if(|(range, _)| *range.start() >= index).is_some() {}
         match self.0.last_mut() {
             Some((range, _)) if *range.end() < index - 1 => self.0.clear(),
@@ -171,7 +187,7 @@ impl Terms {
     }
 
     /// A snapshot that does not match the log came from a leader. The entries before it may never have been committed.
-    fn add_snapshot(&mut self, index: u64, term: u64) {
+    pub(crate) fn add_snapshot(&mut self, index: u64, term: u64) {
         let is_older = self.0.first().is_some_and(|(range, _)| index < *range.start());
         if !is_older
             && !self.0.iter().any(|(range, found)| range.contains(&index) && *found == term)
@@ -238,6 +254,25 @@ mod tests {
             terms.add_entry(6, 2);
             assert_eq!(terms.since(3), expected);
         }
+    }
+
+    #[test]
+    fn scan_finds_the_terms_before_an_entry_but_not_across_damage() {
+        let dir = SimDisk::new().dir();
+        let options = Options { segment_bytes: 300 };
+        let mut wal = Wal::create(&dir, "wal", Bytes::from_static(b"\x08\x01"), &options).unwrap();
+        append(&mut wal, 1, 1..=12);
+        append(&mut wal, 2, 10..=20);
+        let up_to = |last| crate::scan_snapshots(&dir, "wal").unwrap().terms.up_to(last);
+        assert_eq!(up_to((15, 2)), [(0, 0), (9, 1), (15, 2)]);
+        assert_eq!(up_to((11, 1)), [], "it was replaced");
+        let dir = wal.entry_reader().dir;
+        let names = segment::list(&dir).unwrap();
+        dir.open(&names[1].to_string(), OpenMode::ReadWrite)
+            .unwrap()
+            .write_at(&[1; 64], 100)
+            .unwrap();
+        assert_eq!(up_to((15, 2)), [(names[2].index, 1), (9, 1), (15, 2)]);
     }
 
     #[test]

@@ -45,7 +45,7 @@ mod segment;
 pub mod snap;
 mod zero_fill;
 
-pub use entry_reader::EntryReader;
+pub use entry_reader::{EntryReader, Terms};
 pub use error::Error;
 pub use log::{
     Appended, AppliedEntries, Batch, Options, Recovered, Repair, Unrepaired, Wal, exists,
@@ -55,6 +55,7 @@ pub use needed::NeededSegments;
 pub use prealloc::Preallocator;
 pub use purging::{PurgedSegment, purge};
 pub use records::{RecordContent, Records, Summary, metadata};
+pub use recover::Scan;
 pub use scrub::{Replacement, Scrub, Scrubber};
 
 /// Length at which a segment is cut: etcd's `SegmentSizeBytes`, 64 * 1000 * 1000 and not MiB.

@@ -733,16 +733,13 @@ pub fn read_only(
 ///
 /// Skips damage before the last segment. Opening the log fails later if the chosen snapshot needs a damaged segment.
 pub fn valid_snapshots(parent: &Arc<dyn Dir>, name: &str) -> Result<Vec<walpb::Snapshot>, Error> {
-    scan_snapshots(parent, name).map(|(snapshots, _)| snapshots)
+    scan_snapshots(parent, name).map(|scan| scan.snapshots)
 }
 
-/// Like [`valid_snapshots`], but also returns the damage that it skipped.
-pub fn scan_snapshots(
-    parent: &Arc<dyn Dir>,
-    name: &str,
-) -> Result<(Vec<walpb::Snapshot>, Vec<Error>), Error> {
+/// Like [`valid_snapshots`], but also returns the terms of the entries, and the damage that it skipped.
+pub fn scan_snapshots(parent: &Arc<dyn Dir>, name: &str) -> Result<recover::Scan, Error> {
     let segments = recover::open_all(&open_dir(parent, name)?)?;
-    recover::committed_snapshots(&mut LogReader::new(segments))
+    recover::scan(&mut LogReader::new(segments))
 }
 
 pub(crate) fn open_dir(parent: &Arc<dyn Dir>, name: &str) -> Result<Arc<dyn Dir>, Error> {

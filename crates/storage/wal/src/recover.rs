@@ -11,6 +11,7 @@ use prost::Message;
 use proto::{raftpb, walpb};
 use vfs::{Dir, OpenMode};
 
+use crate::entry_reader::Terms;
 use crate::frame::kind;
 use crate::segment::{self, Damage, Record, Segment, SegmentName, SegmentReader};
 use crate::{AppliedEntries, Error, marker};
@@ -279,33 +280,58 @@ impl Content {
     }
 }
 
-/// Returns the snapshots that the log has a record of, with an index up to the last commit, and the damage that was skipped.
-pub(crate) fn committed_snapshots(
-    reader: &mut LogReader,
-) -> Result<(Vec<walpb::Snapshot>, Vec<Error>), Error> {
-    let mut hard_state = raftpb::HardState::default();
-    let mut snapshots: Vec<walpb::Snapshot> = Vec::new();
-    let mut read = |reader: &mut LogReader| -> Result<(), Error> {
+/// The result of a pass over all segments.
+#[derive(Debug, Default)]
+pub struct Scan {
+    /// The snapshots that the log has a record of, with an index up to the last commit.
+    pub snapshots: Vec<walpb::Snapshot>,
+    /// The entries since the last damage.
+    pub terms: Terms,
+    /// The damage that was skipped.
+    pub skipped: Vec<Error>,
+}
+
+/// The fields of a `raftpb.Entry` that are quick to decode.
+#[derive(Message)]
+struct EntryHead {
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    #[prost(uint64, tag = "3")]
+    index: u64,
+}
+
+pub(crate) fn scan(reader: &mut LogReader) -> Result<Scan, Error> {
+    let (mut hard_state, mut scan) = (raftpb::HardState::default(), Scan::default());
+    let mut read = |reader: &mut LogReader, scan: &mut Scan| -> Result<(), Error> {
         let mut metadata = None;
         while let Some((record, segment)) = reader.next()? {
             match record.kind {
                 kind::STATE => hard_state = decode(&record, segment, "raftpb.HardState")?,
                 kind::METADATA => take_metadata(&mut metadata, &record, segment)?,
-                kind::SNAPSHOT => snapshots.push(decode(&record, segment, "walpb.Snapshot")?),
+                kind::SNAPSHOT => {
+                    let snapshot: walpb::Snapshot = decode(&record, segment, "walpb.Snapshot")?;
+                    scan.terms.add_snapshot(snapshot.index, snapshot.term);
+                    scan.snapshots.push(snapshot);
+                }
+                kind::ENTRY => match EntryHead::decode(&*record.data) {
+                    Ok(EntryHead { term, index: index @ 1.. }) => scan.terms.add_entry(index, term),
+                    // Opening the log reports it, if it needs that entry.
+                    Ok(_) | Err(_) => scan.terms = Terms::default(),
+                },
                 _ => {}
             }
         }
         Ok(())
     };
-    let mut skipped = Vec::new();
-    while let Err(error) = read(reader) {
+    while let Err(error) = read(reader, &mut scan) {
         if !error.is_damage() || !reader.skip_damage() {
             return Err(error);
         }
-        skipped.push(error);
+        scan.terms = Terms::default();
+        scan.skipped.push(error);
     }
-    snapshots.retain(|snapshot| snapshot.index <= hard_state.commit);
-    Ok((snapshots, skipped))
+    scan.snapshots.retain(|snapshot| snapshot.index <= hard_state.commit);
+    Ok(scan)
 }
 
 /// Returns a copy, which does not keep its chunk of the file in memory.

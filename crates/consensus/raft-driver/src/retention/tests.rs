@@ -65,6 +65,7 @@ impl Group {
             applied: LogIndex::ZERO,
             bootstrap: Vec::new(),
             evicted: Vec::new(),
+            compactable: LogIndex::ZERO,
             omits_bootstrap_ids: false,
             election_ticks: ELECTION_TICKS,
             pre_vote: true,
@@ -670,4 +671,27 @@ fn leader_is_behind_the_quorum_only_if_the_others_commit_without_it() {
         assert_eq!(group.leader().is_behind_quorum(), is_behind, "{stalled:?}");
         assert!(!group.members[&2].is_behind_quorum());
     }
+}
+
+#[test]
+fn absent_follower_gets_the_entries_that_the_wal_serves_and_costs_no_memory() {
+    let mut group = Group::new();
+    let serve_after = |group: &mut Group, after| {
+        group.members.get_mut(&LEADER).unwrap().set_wal_serves_after(after)
+    };
+    serve_after(&mut group, LogIndex::ZERO);
+    group.disconnected.insert(3);
+    group.tick(3 * u64::from(ELECTION_TICKS));
+    group.write(20 * CATCH_UP);
+    let core = &group.leader().core;
+    assert_eq!(core.applied_index().since(core.storage().first_in_memory()) as u64 + 1, CATCH_UP);
+    assert_eq!(group.first_index(), LogIndex(2), "a new member gets a snapshot");
+    group.disconnected.remove(&3);
+    group.assert_caught_up(3);
+
+    group.tick((RESTART_TIMEOUTS + 1) * u64::from(ELECTION_TICKS));
+    let purged = group.leader().core.commit().next();
+    serve_after(&mut group, purged);
+    group.fall_behind(3);
+    group.complete_snapshot(3);
 }

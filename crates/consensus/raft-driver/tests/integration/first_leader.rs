@@ -162,6 +162,7 @@ impl Cluster {
             applied: LogIndex::ZERO,
             bootstrap: if is_new { (1..=self.voters).map(peer).collect() } else { Vec::new() },
             evicted: Vec::new(),
+            compactable: LogIndex::ZERO,
             omits_bootstrap_ids: false,
             election_ticks: 10,
             pre_vote: self.pre_vote,

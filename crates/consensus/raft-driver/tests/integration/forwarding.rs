@@ -39,6 +39,7 @@ impl Cluster {
                 applied: LogIndex::ZERO,
                 bootstrap: ids.map(|id| Peer { id, context: Bytes::new() }).into(),
                 evicted: Vec::new(),
+                compactable: LogIndex::ZERO,
                 omits_bootstrap_ids: false,
                 election_ticks: 10,
                 pre_vote: true,

@@ -25,6 +25,7 @@ impl Member {
             applied: LogIndex::ZERO,
             bootstrap: vec![Peer { id: NodeId(1), context: Bytes::new() }],
             evicted: Vec::new(),
+            compactable: LogIndex::ZERO,
             omits_bootstrap_ids: false,
             election_ticks: 10,
             pre_vote: true,

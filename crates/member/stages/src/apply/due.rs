@@ -91,13 +91,15 @@ impl<W> ApplyStage<W> {
         env: &mut impl Environment,
     ) -> Result<(), machine::Fatal> {
         let paced = self.pace.pause_after(stepped.took, self.machine.applied(), env.now());
-        let pause = match self.defrag.waits_for_compaction() {
+        let pauses = match self.defrag.waits_for_compaction() {
             // The caller of the defragmentation waits, often with a short timeout.
-            true if self.defrag.is_hurried => Duration::ZERO,
-            true => paced,
-            false => paced.max(self.compaction_step_size().1.saturating_sub(stepped.took.wall)),
+            true if self.defrag.is_hurried => (Duration::ZERO, Duration::ZERO),
+            true => (paced, paced),
+            false => {
+                (paced, paced.max(self.compaction_step_size().1.saturating_sub(stepped.took.wall)))
+            }
         };
-        let done = self.compactions.step_ended(stepped, self.machine.database(), pause, env);
+        let done = self.compactions.step_ended(stepped, self.machine.database(), pauses, env);
         if let Some(done) =
             done.or_else(|error| self.repair.tolerate(error.into()).map(|()| None))?
         {

@@ -6,6 +6,8 @@
 //! - those that a follower needs, up to twice the size of the database plus [`LogFiles::held_bytes`]. A link that is faster than the
 //!   writes carries a database before as many bytes are written, so the follower can then catch up.
 //!
+//! The purger also tells raft which of those entries a follower should get instead of the database: as many as are cheaper to send.
+//!
 //! Unneeded files are removed some time later, as in etcd, because backups are made by copying the directory. That does not apply if the
 //! WAL has two segments too many, or space is short. The segments of a [damaged WAL](crate::heal) never stay.
 
@@ -20,6 +22,9 @@ use crate::space::Space;
 
 /// Longest time between two looks at the free space. Other processes may fill the volume too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Bytes of a database that a follower receives and loads in the time in which it applies a small entry.
+const DB_BYTES_PER_ENTRY: u64 = 1024;
 
 /// See the [module's documentation](self).
 #[derive(Debug)]
@@ -53,14 +58,27 @@ impl Purger {
             purged_at: now,
         };
         // After an error, the first check fails too.
-        purger.report_segments(wal.segment_indexes().map_or(0, |indexes| indexes.len()));
+        purger.report_segments(
+            &wal.segment_indexes().unwrap_or_default(),
+            wal,
+            &purger.files.volumes.space(),
+        );
         purger
     }
 
-    /// Reports that the WAL has this many segments.
-    fn report_segments(&self, count: usize) {
+    /// Reports the WAL's segments, by their first indexes.
+    fn report_segments(&self, indexes: &[u64], wal: &Wal, space: &Space) {
+        let volumes = &self.files.volumes;
+        // A restored log begins again at index 1 and term 1. So the log of a member that the restore left out may seem to match it, and only
+        // a snapshot gives that member the right data.
+        let may_mislead = self.files.is_restored && indexes.first() == Some(&0);
+        let sizes = (space.db_bytes, volumes.quota_bytes().unwrap_or(u64::MAX));
+        volumes.set_wal_serves_after(match self.files.extends_catch_up && !may_mislead {
+            true => cheaper_after(indexes, wal.last_index(), sizes, volumes.segment_bytes()),
+            false => u64::MAX,
+        });
         let is_purged = self.files.segments_max > 0;
-        self.files.volumes.set_old_segments(if is_purged { count.saturating_sub(1) } else { 0 });
+        volumes.set_old_segments(if is_purged { indexes.len().saturating_sub(1) } else { 0 });
     }
 
     /// Returns when an idle log writer should check again.
@@ -133,7 +151,7 @@ impl Purger {
                 env.segments_purged(segments);
             }
         }
-        self.report_segments(count);
+        self.report_segments(&indexes[indexes.len() - count..], wal, &space);
         if is_time || is_short {
             (self.is_wanted, self.purged_at) = (false, now);
             self.purge_snapshots(self.files.snapshots_max)?;
@@ -169,5 +187,41 @@ impl Purger {
         let names = wal::snap::purge(&self.files.snap_dir, keep, index)?;
         names.iter().for_each(|name| tracing::info!(path = name, "purged"));
         Ok(())
+    }
+}
+
+/// Returns the entry after which the WAL has all entries, and they cost a follower less than the database, in number and in bytes.
+///
+/// A follower applies them faster than it compacts. So they must also fit into the quota, at twice their size.
+fn cheaper_after(
+    indexes: &[u64],
+    last_index: u64,
+    (db_bytes, quota_bytes): (u64, u64),
+    segment_bytes: u64,
+) -> u64 {
+    // The last segment may be empty, and the one before it is needed only in part.
+    let bytes = (db_bytes + 2 * segment_bytes).min(quota_bytes.saturating_sub(db_bytes) / 2);
+    let segments = usize::try_from(bytes / segment_bytes).unwrap_or(usize::MAX);
+    let first = indexes.get(indexes.len().saturating_sub(segments)).copied().unwrap_or(u64::MAX);
+    first.saturating_sub(1).max(last_index.saturating_sub(db_bytes / DB_BYTES_PER_ENTRY))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wal_serves_what_it_has_unless_the_database_is_cheaper() {
+        const MB: u64 = 1 << 20;
+        let indexes = [1001, 2001, 3001, 4001, 5001];
+        for (db_bytes, expected) in
+            [(8000 * MB, 1000), (128 * MB, 2000), (10 * MB, 4000), (MB, 4476), (0, 5500)]
+        {
+            let after = cheaper_after(&indexes, 5500, (db_bytes, u64::MAX), 64 * MB);
+            assert_eq!(after, expected, "{db_bytes}");
+        }
+        let within = |quota_mb| cheaper_after(&indexes, 5500, (1000 * MB, quota_mb * MB), 64 * MB);
+        assert_eq!([2000, 1256, 1128].map(within), [1000, 4000, 5000]);
+        assert!(within(1127) > 5500 && within(900) > 5500);
     }
 }

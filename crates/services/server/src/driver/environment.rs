@@ -360,7 +360,7 @@ impl Environment for MemberEnvironment {
         self.metrics.applying.compaction_steps.observe(took);
     }
 
-    /// If the compaction was interrupted by a restart, it has no hash, because it did not see all rows.
+    /// The compaction has no hash if a restart has interrupted it, or if the database is large and no check needs one.
     fn compaction_finished(&mut self, done: &CompactionDone, machine: &Machine) {
         let CompactionDone { revision, rows, took } = *done;
         let sizes = self.backend.view().size();

@@ -38,6 +38,9 @@ use crate::state::Server;
 /// Largest accepted request body. All requests here are small.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
+/// As many as a leader remembers, so that it asks again before they are used up.
+const COMPACTIONS_HASHED_AFTER_REQUEST: usize = 10;
+
 const NOT_PRIMARY: &str = "not a primary lessor";
 
 /// Whether the peer port also serves gRPC, as etcd 3.5 does unless it uses TLS there. If the client port serves only clients with
@@ -178,7 +181,16 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
             "revision 0 is ambiguous after a compaction there",
         );
     }
+    // The leader checks the hashes of compactions, which only its own flags decide. The other checks ask for the newest revision.
+    let store = &server.storage.store;
+    if revision == store.compact_revision() && revision < store.current_revision() {
+        store.want_compaction_hashes(COMPACTIONS_HASHED_AFTER_REQUEST);
+    }
     let hash = match maintenance::hash_kv(&server.storage, revision).await {
+        // etcd would compare it, and raise a false alarm.
+        Ok(hash) if is_from_etcd && !hash.hashed.is_comparable => {
+            return error(StatusCode::SERVICE_UNAVAILABLE, "an empty store has no comparable hash");
+        }
         Ok(hash) => hash,
         Err(MaintenanceError::Store(mvcc::Error::Request(refused))) => {
             let text = match refused {

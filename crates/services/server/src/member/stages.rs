@@ -149,6 +149,14 @@ impl Member {
     }
 }
 
+/// Whether the user has chosen the number of catch-up entries. A program that embeds the member has no flags.
+fn limits_catch_up(config: &Config) -> bool {
+    const FLAG: &str = "snapshot-catchup-entries";
+    let value = config.snapshot_catchup_entries.to_string();
+    config.settings.iter().any(|setting| setting.name == FLAG && setting.source != "default")
+        || ::config::table::find(FLAG).is_some_and(|flag| flag.default != value)
+}
+
 /// Connects the stages by their queues, and starts a thread for each.
 fn start_threads(
     server: &Arc<Server>,
@@ -403,14 +411,18 @@ fn new_node_loop(
     limits: &memory::Limits,
     env: &MemberEnvironment,
 ) -> Result<NodeLoop<Waiter>, StartError> {
+    let is_restored = matches!(&parts.origin, ::bootstrap::Origin::Restart(restart) if restart.has_restore_in_wal);
     let ::bootstrap::Member { mut replica, machine, compaction, wal, dirs, snapshot_index, .. } =
         parts;
     let (config, volumes) = (&server.config, &server.storage.volumes);
+    volumes.set_quota(config.quota_bytes());
     let log_files = LogFiles {
+        is_restored,
         parent: dirs.wal_parent,
         name: dirs.wal_name,
         segments_max: config.max_wals,
         held_bytes: WAL_HELD_BYTES,
+        extends_catch_up: !limits_catch_up(config),
         volumes: volumes.clone(),
         snap_dir: Arc::clone(&dirs.snap),
         snapshots_max: config.max_snapshots,

@@ -215,6 +215,7 @@ pub(crate) async fn watch_compactions(server: Arc<Server>) {
         return;
     }
     tracing::info!(interval = ?every, "enabled compact hash checking");
+    server.storage.store.want_compaction_hashes(usize::MAX);
     let mut checked = 0;
     loop {
         tokio::time::sleep(every).await;

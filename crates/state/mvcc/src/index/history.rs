@@ -15,7 +15,7 @@
 
 mod restore;
 
-use backend::schema::Revision;
+use backend::schema::{Revision, RowKey};
 
 pub(super) use self::restore::KeyRows;
 use crate::packed::{Tallied, Tally};
@@ -230,8 +230,25 @@ impl Entry {
         revision.main == at && self.find(at).is_some_and(|found| found.modified == revision)
     }
 
-    /// Removes the revisions that a compaction at `at` removes. Returns whether any are left.
-    pub(super) fn compact(&mut self, at: i64) -> bool {
+    /// Adds the rows that a compaction at `at` deletes.
+    fn find_obsolete(&self, at: i64, obsolete: &mut Vec<RowKey>) {
+        let Entry::History(history) = self else { return };
+        let closed = history.closed.iter().map(|generation| (generation, true));
+        let rows = closed.chain(history.open.iter().map(|open| (open, false))).flat_map(
+            |(generation, is_tombstone)| {
+                let last = RowKey { revision: generation.last, is_tombstone };
+                generation.older.iter().copied().map(RowKey::put).chain([last])
+            },
+        );
+        obsolete.extend(
+            rows.take_while(|row| row.revision.main <= at)
+                .filter(|row| !self.keeps(row.revision, at)),
+        );
+    }
+
+    /// Removes the revisions that a compaction at `at` removes, and adds their rows to `obsolete`. Returns whether any are left.
+    pub(super) fn compact(&mut self, at: i64, obsolete: &mut Vec<RowKey>) -> bool {
+        self.find_obsolete(at, obsolete);
         let Entry::History(history) = self else { return true };
         history.closed.retain(|generation| generation.last.main >= at);
         if let Some(oldest) = history.closed.first_mut().or(history.open.as_mut()) {

@@ -13,7 +13,7 @@ mod history;
 
 use std::ops::ControlFlow;
 
-use backend::schema::Revision;
+use backend::schema::{Revision, RowKey};
 
 use self::history::{Entry, KeyRows};
 use crate::{
@@ -42,6 +42,8 @@ pub(crate) struct KeyIndex {
     keys: PackedMap<Entry>,
     /// Compaction may have removed history below this revision.
     incomplete_below: i64,
+    /// Rows that belong to no history, until a compaction takes them. See [`Entry::finish_restore`].
+    orphans: Vec<RowKey>,
 }
 
 impl KeyIndex {
@@ -142,7 +144,8 @@ impl KeyIndex {
     }
 
     /// Whether a compaction at `at` keeps the row `revision` of `key`.
-    pub(crate) fn keeps(&self, key: &[u8], revision: Revision, at: i64) -> bool {
+    #[cfg(test)]
+    fn keeps(&self, key: &[u8], revision: Revision, at: i64) -> bool {
         self.keys.get(key).is_some_and(|entry| entry.keeps(revision, at))
     }
 
@@ -179,30 +182,33 @@ impl KeyIndex {
 
     /// See [`Entry::finish_restore`].
     pub(crate) fn finish_restore(&mut self) {
-        let finish = |entry: &mut Entry| {
-            entry.finish_restore();
+        let mut finish = |entry: &mut Entry| {
+            entry.finish_restore(&mut self.orphans);
             true
         };
         let mut cursor: Option<Box<[u8]>> = Some(Box::default());
         while let Some(key) = cursor {
-            cursor = self.keys.retain_in_leaf(&key, finish);
+            cursor = self.keys.retain_in_leaf(&key, &mut finish);
         }
     }
 
-    /// Announces a compaction at `at`: from now on, answers below it are incomplete.
-    pub(crate) fn begin_compaction(&mut self, at: i64) {
+    /// Announces a compaction at `at`: from now on, answers below it are incomplete. Returns the orphaned rows up to `at`.
+    pub(crate) fn begin_compaction(&mut self, at: i64) -> Vec<RowKey> {
         self.incomplete_below = self.incomplete_below.max(at);
+        self.orphans.extract_if(.., |row| row.revision.main <= at).collect()
     }
 
-    /// Removes history for a compaction at `at`, in `leaves` leaves from `cursor` on. Returns whether there are more leaves.
+    /// Removes history for a compaction at `at`, in `leaves` leaves from `cursor` on, and adds its rows to `obsolete`. Returns whether
+    /// there are more leaves.
     pub(crate) fn compact_leaves(
         &mut self,
         cursor: &mut Box<[u8]>,
         leaves: usize,
         at: i64,
+        obsolete: &mut Vec<RowKey>,
     ) -> bool {
         for _ in 0..leaves {
-            match self.keys.retain_in_leaf(cursor, |entry| entry.compact(at)) {
+            match self.keys.retain_in_leaf(cursor, |entry| entry.compact(at, obsolete)) {
                 Some(next) => *cursor = next,
                 None => return false,
             }

@@ -55,10 +55,12 @@ fn count(index: &KeyIndex, range: KeyRange<'_>, at: i64, keys_max: usize) -> usi
     count
 }
 
-fn compact(index: &mut KeyIndex, at: i64) {
-    index.begin_compaction(at);
-    let mut cursor = Box::default();
-    while index.compact_leaves(&mut cursor, 2, at) {}
+/// Returns the obsolete rows, in order.
+fn compact(index: &mut KeyIndex, at: i64) -> Vec<RowKey> {
+    let (mut obsolete, mut cursor) = (index.begin_compaction(at), Box::default());
+    while index.compact_leaves(&mut cursor, 2, at, &mut obsolete) {}
+    obsolete.sort_unstable();
+    obsolete
 }
 
 fn put(revision: Revision, create_revision: i64, version: i64) -> RestoredRow {
@@ -175,8 +177,10 @@ proptest! {
                 }
                 Step::Compact(part) => {
                     let at = revision * i64::from(part) / 255;
-                    rows.retain(|(key, row)| row.revision.main > at || index.keeps(key, row.revision, at));
-                    compact(&mut index, at);
+                    let deleted = rows.extract_if(.., |(key, row)| row.revision.main <= at && !index.keeps(key, row.revision, at));
+                    let deleted: Vec<_> =
+                        deleted.map(|(_, row)| RowKey { revision: row.revision, is_tombstone: row.change == RestoredChange::Tombstone }).collect();
+                    prop_assert_eq!(compact(&mut index, at), deleted);
                 }
                 Step::Check(_) => {}
             }
@@ -274,6 +278,10 @@ fn key_index_restore_ignores_impossible_rows() {
     assert_eq!(index.keys.get(b"k"), expected.keys.get(b"k"));
     assert_eq!(index.keys.get(b"t"), Some(&Entry::restored_tombstone(first(5))));
     assert_eq!(index.live(), 0);
+    // The tombstones that the index has left out are deleted too, each by a compaction that reaches it.
+    let dead = |main| RowKey::tombstone(first(main));
+    assert_eq!(compact(&mut index, 5), [RowKey::put(first(2)), dead(3), dead(4)]);
+    assert_eq!(compact(&mut index, 6), [dead(5), dead(6)]);
     // More changes in one transaction than the compact form can represent.
     let far = Revision::new(7, 1 << 40);
     index.restore([(b"far".as_slice(), put(far, 7, 1))].into_iter());

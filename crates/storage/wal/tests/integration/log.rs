@@ -659,7 +659,7 @@ fn wal_with_a_missing_segment_is_refused() {
     disk.dir().subdir("wal").unwrap().remove(&names[1]).unwrap();
     let error = open(&disk).map(|_| ()).unwrap_err();
     assert!(matches!(error, Error::NotFound { .. }), "{error}");
-    assert_eq!(wal::scan_snapshots(&disk.dir(), "wal").unwrap().1.len(), 1);
+    assert_eq!(wal::scan_snapshots(&disk.dir(), "wal").unwrap().skipped.len(), 1);
 }
 
 #[test]

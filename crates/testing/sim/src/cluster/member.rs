@@ -88,6 +88,7 @@ impl Member {
             entries: start.entries,
             bootstrap: start.founders.iter().map(peer).collect(),
             evicted: Vec::new(),
+            compactable: Default::default(),
             omits_bootstrap_ids: false,
             election_ticks: start.election_ticks,
             pre_vote: start.pre_vote,

@@ -103,6 +103,7 @@ impl Host {
             snapshot,
             hard_state: volume.hard_state,
             evicted: Vec::new(),
+            compactable: Default::default(),
             entries: volume.entries.clone(),
             applied: volume.store.applied.index,
             bootstrap: Vec::new(),

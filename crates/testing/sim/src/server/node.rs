@@ -242,6 +242,8 @@ impl Node {
         let files = LogFiles {
             // Simulated transfers are often slower than the writes.
             held_bytes: WITHOUT_LIMIT,
+            extends_catch_up: env.swarm.extends_catch_up,
+            is_restored: false,
             volumes: volumes.clone(),
             parent: dirs.wal_parent,
             name: dirs.wal_name,
@@ -585,7 +587,7 @@ fn databases(snap: &Arc<dyn Dir>) -> Result<Vec<String>, Stop> {
 
 /// Returns what the log on disk contains.
 fn durable(dirs: &Dirs, snapshot_index: u64) -> Result<Durable, Stop> {
-    let (valid, _) = wal::scan_snapshots(&dirs.wal_parent, &dirs.wal_name)?;
+    let valid = wal::valid_snapshots(&dirs.wal_parent, &dirs.wal_name)?;
     let start = valid.into_iter().find(|snapshot| snapshot.index == snapshot_index);
     let start = start.unwrap_or(walpb::Snapshot { index: snapshot_index, ..Default::default() });
     let recovered = wal::read_only(&dirs.wal_parent, &dirs.wal_name, &start)?;

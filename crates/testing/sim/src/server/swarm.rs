@@ -98,6 +98,8 @@ pub(super) struct Swarm {
     pub(super) page_size: u32,
     pub(super) compaction_batch: usize,
     pub(super) files_kept: usize,
+    /// See [`stages::LogFiles::extends_catch_up`].
+    pub(super) extends_catch_up: bool,
     /// Size of the pieces in which a database is sent.
     pub(super) piece_bytes: usize,
     /// Approximate time to send a database. It takes longer if it has many pieces.
@@ -211,6 +213,7 @@ impl Swarm {
             page_size: u32::try_from(pick(rng, &[1_024, 4_096])).unwrap_or(4_096),
             compaction_batch: size(pick(rng, &[3, 10, 100])),
             files_kept: size(pick(rng, &[1, 2, 5])),
+            extends_catch_up: Stream::new(seed, "catch-up from the WAL").percent(50),
             piece_bytes: size(pick(rng, &[2_000, 16_384, 65_536])),
             transfer_us: pick(transfers, &[0, 0, 0, 0, SECOND_US, 4 * SECOND_US]),
             lost_answer_percent: pick(transfers, &[0, 0, 0, 20]),
@@ -446,6 +449,7 @@ impl Swarm {
             downtime_us: 2 * SECOND_US,
             transfer_us: 2 * SECOND_US,
             files_kept: 1,
+            extends_catch_up: false,
             changes_flags: false,
             flags: Flags { snapshot_count: 10, catch_up: 5, ..self.flags },
             weights: Fault::ALL.iter().map(weight).collect(),

@@ -17,6 +17,7 @@ mod etcdutl;
 mod faults_of_etcd;
 mod faulty;
 mod full_volume;
+mod growth;
 mod hostile;
 mod http;
 mod in_place;

@@ -6,6 +6,8 @@
 
 use std::iter;
 
+use backend::schema::RowKey;
+
 use super::{Entry, Generation, History};
 use crate::index::{RestoredChange, RestoredRow};
 
@@ -57,13 +59,13 @@ impl Entry {
         *self = Self::replay(merged.next().unwrap_or(oldest), merged);
     }
 
-    /// Removes the tombstones that follow a tombstone. Compactions of older versions may leave them; etcd logs that and continues.
-    pub(in crate::index) fn finish_restore(&mut self) {
-        if let Entry::History(history) = self {
-            let mut is_first = true;
-            history
-                .closed
-                .retain(|generation| std::mem::take(&mut is_first) || !generation.older.is_empty());
+    /// Moves the tombstones that follow a tombstone to `orphans`. Compactions of older versions may leave them; etcd logs that and continues.
+    pub(in crate::index) fn finish_restore(&mut self, orphans: &mut Vec<RowKey>) {
+        if let Entry::History(history) = self
+            && !history.closed.is_empty()
+        {
+            let alone = history.closed.extract_if(1.., |generation| generation.older.is_empty());
+            orphans.extend(alone.map(|generation| RowKey::tombstone(generation.last)));
         }
     }
 

@@ -1,0 +1,94 @@
+//! With a large database, a member neither sends it nor reads it without need.
+
+use proto::etcdserverpb as pb;
+use testkit::api::{Api, Request};
+use tokio::task::JoinSet;
+
+use crate::auto_join::site::Site;
+use crate::common;
+
+/// Puts each of 20 keys this many times, through the first member.
+fn write(site: &Site, prefix: &str, rounds: usize, value_bytes: usize) {
+    common::runtime().block_on(async {
+        let (api, mut writers) = (Api::connect(&site.client_url(0)).await.unwrap(), JoinSet::new());
+        for number in 0..20 {
+            let (key, value) = (format!("{prefix}{number}").into(), vec![7; value_bytes].into());
+            let (api, put) = (api.clone(), pb::PutRequest { key, value, ..Default::default() });
+            writers.spawn(async move {
+                for _ in 0..rounds {
+                    api.call(Request::Put(put.clone())).await.unwrap();
+                }
+            });
+        }
+        writers.join_all().await;
+    });
+}
+
+#[test]
+fn follower_catches_up_from_the_wal_of_restarted_members_unless_the_flag_limits_that() {
+    let mut site = Site::running(3, &["--snapshot-count=300", "--unsafe-no-fsync"]);
+    write(&site, "large", 1, 1_000_000);
+    for (value, flags) in [("first", &[][..]), ("second", &["--snapshot-catchup-entries=5000"])] {
+        site.stop(2);
+        // The raft snapshots and the catch-up entries move past what the follower has.
+        write(&site, "small", 300, 1);
+        site.ctl(0, &format!("put k {value}")).unwrap();
+        (0..2).for_each(|member| site.stop(member));
+        (0..2).for_each(|member| site.start(member, flags));
+        site.wait_for_value(0, value);
+        write(&site, "small", 30, 1);
+        site.start(2, &[]);
+        site.wait_for_value(2, value);
+        assert_eq!(site.log(2).contains("received and saved database snapshot"), !flags.is_empty());
+        site.ctl(0, "endpoint hashkv --cluster --compare").unwrap();
+    }
+}
+
+#[test]
+fn follower_hashes_its_compactions_once_the_leader_checks_them() {
+    let mut site = Site::new(2, &["--initial-cluster-version=3.7"]);
+    site.start(0, &["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=200ms"]);
+    site.start(1, &[]);
+    site.wait_for_voters(0, 2);
+    let status = site.ctl(0, "endpoint status").unwrap();
+    site.ctl(0, &format!("move-leader --cluster {}", status.split(", ").nth(1).unwrap())).unwrap();
+    write(&site, "large", 1, 1_000_000);
+    site.ctl(0, "defrag --cluster").unwrap();
+
+    site.ctl(1, "compaction --current --physical").unwrap();
+    assert!(!site.log(1).contains("storing new hash"));
+    site.ctl(1, "put k v").unwrap();
+    // The first of them may have begun before the put.
+    let skipped = || site.log(0).matches("skipped revision in compaction hash check").count();
+    let before = skipped();
+    site.wait_until(0, "the leader has asked", || skipped() >= before + 2);
+    site.ctl(1, "compaction --current --physical").unwrap();
+    site.wait_for_log(1, "storing new hash");
+    assert_eq!(site.ctl(0, "alarm list").unwrap(), "");
+}
+
+/// Its bootstrap entries have the indexes and the term of those that the restore has written.
+#[test]
+fn empty_member_of_a_restored_cluster_gets_a_snapshot() {
+    let mut site = Site::running(3, &["--snapshot-count=300", "--unsafe-no-fsync"]);
+    write(&site, "large", 1, 1_000_000);
+    site.ctl(0, "put k restored").unwrap();
+    let file = site.path("backup.db");
+    site.ctl(0, &format!("snapshot save {}", file.display())).unwrap();
+    (0..3).for_each(|member| site.lose_data(member));
+    let cluster = [0, 1, 2].map(|member| format!("m{member}={}", site.peer_url(member))).join(",");
+    for member in 0..2 {
+        let (data, url) = (site.data(member), site.peer_url(member));
+        site.utl(&format!(
+            "snapshot restore {} --name=m{member} --data-dir={} --initial-cluster={cluster} --initial-advertise-peer-urls={url}",
+            file.display(),
+            data.display()
+        ));
+        site.start(member, &[]);
+    }
+    site.wait_for_value(0, "restored");
+    write(&site, "small", 300, 1);
+    site.start(2, &[]);
+    site.wait_for_log(2, "received and saved database snapshot");
+    site.wait_for_value(2, "restored");
+}
