@@ -199,8 +199,7 @@ fn cheaper_after(
     (db_bytes, quota_bytes): (u64, u64),
     segment_bytes: u64,
 ) -> u64 {
-    // The last segment may be empty, and the one before it is needed only in part.
-    let bytes = (db_bytes + 2 * segment_bytes).min(quota_bytes.saturating_sub(db_bytes) / 2);
+    let bytes = db_bytes.max(segment_bytes).min(quota_bytes.saturating_sub(db_bytes) / 2);
     let segments = usize::try_from(bytes / segment_bytes).unwrap_or(usize::MAX);
     let first = indexes.get(indexes.len().saturating_sub(segments)).copied().unwrap_or(u64::MAX);
     first.saturating_sub(1).max(last_index.saturating_sub(db_bytes / DB_BYTES_PER_ENTRY))
@@ -215,7 +214,7 @@ mod tests {
         const MB: u64 = 1 << 20;
         let indexes = [1001, 2001, 3001, 4001, 5001];
         for (db_bytes, expected) in
-            [(8000 * MB, 1000), (128 * MB, 2000), (10 * MB, 4000), (MB, 4476), (0, 5500)]
+            [(8000 * MB, 1000), (191 * MB, 4000), (10 * MB, 5000), (MB / 4, 5244), (0, 5500)]
         {
             let after = cheaper_after(&indexes, 5500, (db_bytes, u64::MAX), 64 * MB);
             assert_eq!(after, expected, "{db_bytes}");
