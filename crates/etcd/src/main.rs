@@ -248,6 +248,8 @@ fn serve(
     // The node loop gets a core: one more worker would displace it, which costs a fifth of the CPU time of a small request.
     let runtime = etcd_program::runtime("rpc", 1).map_err(|error| Failure::Start(error.into()))?;
     let ended = runtime.block_on(async {
+        // One listener for the whole start: a signal between two would be lost.
+        let mut signals = StopSignals::listen().map_err(|error| Failure::Start(error.into()))?;
         if is_new && discovery.is_none() && v2_proxy.is_none() && config.auto_join.is_none() {
             // This may wait for DNS. It runs on a thread that does not delay the end of the process.
             let own = config.clone();
@@ -256,34 +258,28 @@ fn serve(
                 // Fails only if a signal came first, so that the result is not needed.
                 let _ = sender.send(own.check_initial_cluster());
             });
-            tokio::select! {
-                checked = checking => {
-                    let checked = checked.map_err(|error| Failure::Start(error.into()))?;
-                    checked.map_err(|why| Failure::Start(anyhow::anyhow!(why)))?;
-                }
-                signal = server::signal::next() => {
-                    return signal.map(Some).map_err(|error| Failure::Start(error.into()));
-                }
-            }
+            let checked = match signals.unless_received(checking).await {
+                Ok(checked) => checked.map_err(|error| Failure::Start(error.into()))?,
+                Err(signal) => return Ok(Some(signal)),
+            };
+            checked.map_err(|why| Failure::Start(anyhow::anyhow!(why)))?;
         }
         if let Some(discovery) = discovery.filter(|_| is_new) {
-            tokio::select! {
-                found = find_members(&discovery, &mut config, &mut v2_proxy) => {
-                    found.map_err(|error| match discovery::explain(&error, &discovery, &config) {
-                        true => Failure::Logged,
-                        false => Failure::Start(error.into()),
-                    })?;
-                }
-                signal = server::signal::next() => {
-                    return signal.map(Some).map_err(|error| Failure::Start(error.into()));
-                }
-            }
+            let finding = find_members(&discovery, &mut config, &mut v2_proxy);
+            let found = match signals.unless_received(finding).await {
+                Ok(found) => found,
+                Err(signal) => return Ok(Some(signal)),
+            };
+            found.map_err(|error| match discovery::explain(&error, &discovery, &config) {
+                true => Failure::Logged,
+                false => Failure::Start(error.into()),
+            })?;
         }
         if let Some(options) = v2_proxy {
-            let stopped = server::run_v2_proxy(config, options).await;
+            let stopped = server::run_v2_proxy(config, options, signals).await;
             return stopped.map(Some).map_err(|error| Failure::Start(error.into()));
         }
-        run_member(config, new_log_files).await
+        run_member(config, new_log_files, signals).await
     });
     // The member has stopped. Do not wait for threads that ask the network.
     runtime.shutdown_background();
@@ -294,11 +290,11 @@ fn serve(
 async fn run_member(
     config: server::Config,
     new_log_files: &[PathBuf],
+    mut signals: StopSignals,
 ) -> Result<Option<server::signal::Stop>, Failure> {
     let not_started = |error: server::StartError| Failure::Start(error.into());
     let failed = |error: server::Failure| Failure::Run(error.into());
     let rejoins = config.auto_join.as_ref().is_some_and(|settings| settings.after_removal);
-    let mut signals = StopSignals::listen().map_err(not_started)?;
     // Without a file to reload, SIGHUP ends the process, as it ends etcd. The unit sends SIGUSR2, which etcd and earlier releases ignore.
     let kinds =
         config.reloader.iter().map(|_| SignalKind::hangup()).chain([SignalKind::user_defined2()]);

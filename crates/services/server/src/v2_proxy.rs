@@ -102,9 +102,12 @@ struct V2Proxy {
 ///
 /// # Errors
 /// The data directory or a listener cannot be opened, or the TLS settings are wrong.
-pub async fn run_v2_proxy(config: Config, options: V2ProxyOptions) -> Result<Stop, StartError> {
+pub async fn run_v2_proxy(
+    config: Config,
+    options: V2ProxyOptions,
+    mut signals: StopSignals,
+) -> Result<Stop, StartError> {
     let system = |what| move |source| StartError::System { what, source };
-    let mut signals = StopSignals::listen()?;
     tracing::info!("v2 API proxy starting");
     let member_tls = MemberTls::load(&config)?;
     let client_tls = if config.client_tls.has_pair() || config.client_tls.trusted_ca.is_some() {

@@ -105,14 +105,6 @@ impl StopSignals {
     }
 }
 
-/// Waits for a signal to stop. For the time before there is a member.
-///
-/// # Errors
-/// Signals cannot be listened to.
-pub async fn next() -> std::io::Result<Stop> {
-    Ok(StopSignals::install()?.first().await)
-}
-
 /// Ends the process by the signal, with its default effect. For process 1, signals have no default effect, so it exits instead.
 #[must_use]
 pub fn exit_by_signal(stop: Stop) -> ExitCode {
