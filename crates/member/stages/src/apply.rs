@@ -120,7 +120,7 @@ pub struct Policy {
     pub snapshot_count: u64,
     /// Their size in the WAL. Whichever is reached first causes the snapshot.
     pub snapshot_bytes: u64,
-    /// Number of rows that a compaction visits in each `compaction_pause`.
+    /// Number of rows that a compaction deletes in each `compaction_pause`.
     pub compaction_batch: usize,
     /// See `compaction_batch`.
     pub compaction_pause: Duration,

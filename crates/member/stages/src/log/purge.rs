@@ -23,7 +23,7 @@ use crate::space::Space;
 /// Longest time between two looks at the free space. Other processes may fill the volume too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bytes of a database that a follower receives and loads in the time in which it applies a small entry.
+/// Bytes of a database that a follower receives and loads in the time in which it applies a small entry. An estimate, not a measurement.
 const DB_BYTES_PER_ENTRY: u64 = 1024;
 
 /// See the [module's documentation](self).

@@ -174,14 +174,14 @@ async fn hash_kv(State(server): State<Arc<Server>>, request: Request) -> Respons
         );
     }
     let Some(revision) = requests::revision_to_hash(&body) else { return unreadable() };
-    // An etcd leader then means the hash of that compaction, and would raise an alarm about the newest one.
+    // After a compaction at 0, an etcd leader expects that compaction's hash for revision 0. The newest hash would raise a false alarm.
     if revision == 0 && server.storage.store.compact_revision() == 0 {
         return error(
             StatusCode::SERVICE_UNAVAILABLE,
             "revision 0 is ambiguous after a compaction there",
         );
     }
-    // The leader checks the hashes of compactions, which only its own flags decide. The other checks ask for the newest revision.
+    // This is CompactHashCheck, which the leader may have on although this member has not. The other checks ask for the newest revision.
     let store = &server.storage.store;
     if revision == store.compact_revision() && revision < store.current_revision() {
         store.want_compaction_hashes(COMPACTIONS_HASHED_AFTER_REQUEST);
