@@ -40,17 +40,31 @@ pub(super) async fn fill(
             group * KEYS_PER_TXN + index % KEYS_PER_TXN
         };
         store(connection, &objects, keys / ageing_rounds, pick).await?;
-        let revision = revision(connection).await?;
-        let request = pb::CompactionRequest { revision, physical: true };
-        connection.call::<pb::CompactionResponse>(grpc::COMPACT, &request).await?;
+        compact(connection).await?;
     }
-    let updated = (keys / UPDATED_ONE_IN / KEYS_PER_TXN).max(1) * KEYS_PER_TXN;
     loop {
-        store(connection, &objects, updated, move |index| index * (keys / updated)).await?;
+        update(connection, keys, keys / UPDATED_ONE_IN).await?;
         if usize::try_from(status(connection).await?.db_size)? >= file_bytes {
             return Ok(keys);
         }
     }
+}
+
+/// Updates about `count` of the first `keys` objects. Each call picks others, so the rows that it replaces lie all over the file.
+pub(super) async fn update(connection: &Connection, keys: usize, count: usize) -> Result<()> {
+    let stride = (keys / count.max(KEYS_PER_TXN)).max(1);
+    let seed = revision(connection).await?.unsigned_abs() << 32;
+    // Each update has its own stretch of objects, so that no transaction has a key twice.
+    let pick = move |index: usize| {
+        (index * stride + Random::new(seed + index as u64).index(stride)) % keys
+    };
+    store(connection, &Rc::new(Objects::new()), count, pick).await
+}
+
+/// Removes all old revisions, and waits for that.
+pub(super) async fn compact(connection: &Connection) -> Result<()> {
+    let request = pb::CompactionRequest { revision: revision(connection).await?, physical: true };
+    connection.call::<pb::CompactionResponse>(grpc::COMPACT, &request).await.map(drop)
 }
 
 /// Stores about `count` objects. `number` returns the number of each.

@@ -1,13 +1,16 @@
 //! `bench large`: a cluster with much data and many connections, during each kind of background work.
 //!
 //! ```text
-//! fill ─► requests ─► leases ─► backup ─► hash ─► scheduled-backup ─► restore ─► scrub ─► restart ─► compaction ─► new-member ─► defrag
+//! fill ─► requests ─► leases ─► backup ─► hash ─► scheduled-backup ─► restore ─► scrub ─► restart ─► compaction ─► rolling-restart
+//!      ─► new-member ─► defrag
 //! ```
 //!
 //! The [`fill`] creates one of the [`objects`] for every 3,000 bytes of the requested size, and ages the file. [`steps`] run beside puts of
-//! 10,000 objects from all over the key space, and beside idle watches. Each reports its duration, the latency of the puts, and its reads
-//! from the [`disk`]. Times depend on the machine, so they are only printed; the command fails if a step does.
+//! 10,000 objects from all over the key space, and beside idle watches, with a compaction every five minutes. Each reports its
+//! duration, the latency of the puts, the growth of the file, and its reads from the [`disk`].
+//! Times depend on the machine, so they are only printed; the command fails if a step does.
 
+mod compactor;
 mod disk;
 mod fill;
 pub(crate) mod leases;
@@ -56,10 +59,13 @@ pub(crate) struct Arguments {
     /// The steps after the fill (comma-separated). The default is all of them.
     #[arg(long, value_delimiter = ',')]
     steps: Vec<Step>,
-    /// Also restart this server on the same data, for a comparison without a second fill. It must open the cluster's version,
-    /// and gets ten times as long as the first server took, or at least a minute.
+    /// Let each further server take over the data of the one before, instead of filling a database of its own. It must open the
+    /// cluster's version.
     #[arg(long)]
-    restart_with: Option<String>,
+    same_data: bool,
+    /// Rows that the step `compaction` removes. The default is one for each hundred keys.
+    #[arg(long)]
+    obsolete_rows: Option<usize>,
     /// Connections with a watch each, spread over the members.
     #[arg(long, default_value_t = 5000)]
     connections: usize,
@@ -114,8 +120,10 @@ enum Step {
     Scrub,
     /// Two restarts, with and without the database in the page cache.
     Restart,
-    /// A compaction of all old revisions.
+    /// Updates all over the key space, and a compaction of the rows that they have replaced. The file is evicted from the page cache.
     Compaction,
+    /// Each member is stopped for six times `--seconds` and started again, the leader last. Needs three members.
+    RollingRestart,
     /// A learner catches up, and is removed again.
     NewMember,
     /// A defragmentation of the leader.
@@ -127,33 +135,46 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     process::raise_descriptor_limit()?;
     let kinds: Vec<Kind> =
         arguments.servers.iter().map(|server| Kind::parse(server)).collect::<Result<_>>()?;
+    let servers_per_fill = if arguments.same_data { kinds.len() } else { 1 };
     let (mut columns, mut outcome) = (Vec::new(), Ok(()));
-    for kind in kinds {
-        let mut column = report::Column::new(&kind.label);
+    for kinds in kinds.chunks(servers_per_fill) {
+        let mut figures: Vec<_> =
+            kinds.iter().map(|kind| report::Column::new(&kind.label)).collect();
         let result = crate::in_folder(&arguments.folder, false, |folder| {
-            crate::block_on(measure(folder, kind, arguments, &mut column))
+            crate::block_on(measure(folder, kinds, arguments, &mut figures))
         });
-        outcome = outcome.and(result.with_context(|| format!("run {}", column.name)));
-        columns.push(column);
+        outcome = outcome.and(result);
+        columns.extend(figures);
     }
     report::print_columns(&columns);
     outcome
 }
 
+/// Fills a database with the first server, and runs the steps with each.
 async fn measure(
     folder: &Path,
-    kind: Kind,
+    kinds: &[Kind],
     arguments: &Arguments,
-    figures: &mut report::Column,
+    columns: &mut [report::Column],
 ) -> Result<()> {
+    let mut servers = kinds.iter().cloned().zip(columns);
+    let (kind, figures) = servers.next().context("no server")?;
     let mut run = Run::start(folder, kind, arguments, figures).await?;
     timeout(STEP_TIMEOUT, run.fill()).await?.context("fill the database")?;
+    run_steps(&mut run, arguments).await?;
+    for (kind, figures) in servers {
+        timeout(STEP_TIMEOUT, run.take_over(kind, figures)).await?.context("take over the data")?;
+        run_steps(&mut run, arguments).await?;
+    }
+    Ok(())
+}
+
+async fn run_steps(run: &mut Run<'_>, arguments: &Arguments) -> Result<()> {
     for &step in Step::value_variants() {
         if arguments.selects(step) {
             run.show_peak_memory();
-            timeout(STEP_TIMEOUT, run.step(step))
-                .await?
-                .with_context(|| format!("step {step:?}"))?;
+            let result = timeout(STEP_TIMEOUT, run.step(step)).await?;
+            result.with_context(|| format!("step {step:?} of {}", run.label()))?;
         }
     }
     run.finish();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -11,8 +12,10 @@ use bytes::Bytes;
 use proto::etcdserverpb as pb;
 use testkit::cluster::{Cluster, Config, Kind, Node};
 use testkit::random::Random;
+use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
+use super::compactor::Compactor;
 use super::disk::{self, Reads};
 use super::objects::Objects;
 use super::page_cache::CacheLimit;
@@ -27,6 +30,8 @@ use crate::process::{self, PeakMemory, Processes};
 use crate::report::{Column, duration, time};
 use crate::steady_puts::{Put, call_until, longest_pause, p99, p99_without};
 
+mod rolling_restart;
+
 const RANDOM_GETS: usize = 2000;
 const WORKING_SET_KEYS: usize = 10_000;
 /// The default of `--max-wals`, and the preallocated segment.
@@ -34,7 +39,6 @@ const WAL_FILES_MAX: usize = 6;
 /// A member that has not taken a raft snapshot for long keeps more segments.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(60);
 const JOIN_RATE_FACTOR: f64 = 5.0;
-const RESTART_WAIT_MIN: Duration = Duration::from_secs(60);
 
 /// A cluster under test.
 pub(super) struct Run<'a> {
@@ -56,6 +60,7 @@ pub(super) struct Run<'a> {
     puts: Vec<Bytes>,
     gets: Vec<Bytes>,
     failed_calls: usize,
+    compactor: Rc<Mutex<Compactor>>,
 }
 
 impl<'a> Run<'a> {
@@ -96,6 +101,7 @@ impl<'a> Run<'a> {
             puts: Vec::new(),
             gets: Vec::new(),
             failed_calls: 0,
+            compactor: Rc::new(Mutex::new(Compactor::new())),
             arguments,
             figures,
             kind,
@@ -118,7 +124,24 @@ impl<'a> Run<'a> {
         self.figures.add("keys", keys.to_string());
         self.figures.add("fill", duration(begun.elapsed()));
         self.record_size("database").await?;
-        // The members get their usual flags, and the limit of their page cache.
+        self.restart_all().await
+    }
+
+    /// Goes on with another server on the same data.
+    pub(super) async fn take_over(&mut self, kind: Kind, figures: &'a mut Column) -> Result<()> {
+        (self.kind, self.figures) = (kind, figures);
+        self.failed_calls = 0;
+        self.restart_all().await?;
+        self.memory = PeakMemory::start(pids(&self.cluster));
+        Ok(())
+    }
+
+    pub(super) fn label(&self) -> &str {
+        &self.kind.label
+    }
+
+    /// Gives the members their usual flags, and the limit of their page cache.
+    async fn restart_all(&mut self) -> Result<()> {
         for index in 0..self.cluster.nodes().len() {
             if index != self.leader {
                 self.start_again(index, &[], false).await?;
@@ -163,16 +186,8 @@ impl<'a> Run<'a> {
                 })
                 .await
             }
-            Step::Compaction => {
-                let request = pb::CompactionRequest {
-                    revision: revision(&connection).await?,
-                    physical: true,
-                };
-                let compact =
-                    timed(connection.call::<pb::CompactionResponse>(grpc::COMPACT, &request));
-                self.beside_puts("compaction", rate, async |_| compact.await).await?;
-                self.quiet("put after the compaction", grpc::PUT, rate).await
-            }
+            Step::Compaction => self.compaction().await,
+            Step::RollingRestart => self.rolling_restart().await,
             Step::Backup => {
                 let download = timed(async {
                     let call = connection
@@ -212,19 +227,7 @@ impl<'a> Run<'a> {
                 let uncached = self.restart(&[], true).await?;
                 self.figures.add("restart until ready, uncached", duration(uncached));
                 self.record_reads("restart", self.leader, before, bytes)?;
-                let took = self.cached_restart("restart").await?;
-                let Some(other) = &self.arguments.restart_with else { return Ok(()) };
-                let own = std::mem::replace(&mut self.kind, Kind::parse(other)?);
-                let (name, limit) =
-                    (format!("restart of {other}"), (took * 10).max(RESTART_WAIT_MIN));
-                if let Ok(result) = timeout(limit, self.cached_restart(&name)).await {
-                    result?;
-                } else {
-                    self.figures.add(&name, format!("not ready after {}", duration(limit)));
-                    self.cluster.kill_node(self.leader)?;
-                }
-                self.kind = own;
-                self.restart(&[], false).await.map(drop)
+                self.cached_restart().await
             }
             Step::NewMember => self.add_learner().await,
         }
@@ -235,7 +238,7 @@ impl<'a> Run<'a> {
         eprintln!("{}: peak memory so far: {:.0} MiB", self.figures.name, self.memory.peak_mib());
     }
 
-    pub(super) fn finish(self) {
+    pub(super) fn finish(&mut self) {
         self.figures.add("failed requests", self.failed_calls.to_string());
         self.figures
             .add("peak anonymous memory of a member", format!("{:.0} MiB", self.memory.peak_mib()));
@@ -245,10 +248,9 @@ impl<'a> Run<'a> {
         &self.cluster.nodes()[self.leader]
     }
 
-    /// Samples the current processes, except that of `--restart-with`.
+    /// Samples the current processes.
     fn follow_memory(&self) {
-        let own = self.cluster.nodes().iter().filter(|node| node.kind.label == self.figures.name);
-        self.memory.set_pids(own.filter_map(Node::pid).collect());
+        self.memory.set_pids(pids(&self.cluster));
     }
 
     fn database(&self, index: usize) -> PathBuf {
@@ -318,9 +320,18 @@ impl<'a> Run<'a> {
 
     /// Starts puts or gets of the working set, and lets them warm up.
     async fn start_calls(&self, method: &'static str, rate: f64) -> Background<Vec<Put>> {
+        self.start_calls_at(self.leader, method, rate).await
+    }
+
+    async fn start_calls_at(
+        &self,
+        index: usize,
+        method: &'static str,
+        rate: f64,
+    ) -> Background<Vec<Put>> {
         let requests = if method == grpc::PUT { self.puts.clone() } else { self.gets.clone() };
         let request = move |number: usize| requests[number % requests.len()].clone();
-        let endpoint = endpoint(self.node());
+        let endpoint = endpoint(&self.cluster.nodes()[index]);
         let calls = Background::spawn(async move |stop| {
             call_until(&endpoint, method, request, rate, stop).await
         });
@@ -361,7 +372,10 @@ impl<'a> Run<'a> {
         let calls = self.start_calls(grpc::PUT, rate).await;
         let (file_bytes, before) = (self.file_bytes().await?, self.reads(self.leader)?);
         let control = Control::start(self.cluster.folder(), control::INTERVAL)?;
-        let window = work(self).await?;
+        let window = self.beside_compactions(work).await?;
+        let growth = self.file_bytes().await?.saturating_sub(file_bytes);
+        self.figures
+            .add(&format!("{name}: growth of the file"), format!("{} MB", growth / 1_000_000));
         self.record_reads(name, self.leader, before, file_bytes)?;
         let puts = self.finish_calls(calls).await?;
         let times = [window.end - window.start, p99(&puts, &window), longest_pause(&puts, &window)];
@@ -374,12 +388,45 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    async fn cached_restart(&mut self, name: &str) -> Result<Duration> {
+    async fn beside_compactions<T>(
+        &mut self,
+        work: impl AsyncFnOnce(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let compactor = Rc::clone(&self.compactor);
+        let mut compactor = compactor.lock().await;
+        let endpoints = self.cluster.serving().into_iter();
+        let endpoints = endpoints.map(|index| endpoint(&self.cluster.nodes()[index])).collect();
+        tokio::select! {
+            result = work(self) => result,
+            Err(error) = compactor.run(endpoints) => Err(error.context("periodic compaction")),
+        }
+    }
+
+    async fn cached_restart(&mut self) -> Result<()> {
         let took = self.restart(&[], false).await?;
         let memory = PeakMemory::start(self.node().pid().into_iter().collect());
         let cell = format!("{} / {:.0} MiB", duration(took), memory.peak_mib());
-        self.figures.add(&format!("{name}: until ready / anonymous memory"), cell);
-        Ok(took)
+        self.figures.add("restart: until ready / anonymous memory", cell);
+        Ok(())
+    }
+
+    async fn compaction(&mut self) -> Result<()> {
+        let (connection, rate) = (self.connection.clone(), self.arguments.rate);
+        // A compaction needs a new revision.
+        fill::update(&connection, self.keys, 1).await?;
+        fill::compact(&connection).await?;
+        let rows = self.arguments.obsolete_rows.unwrap_or(self.keys / 100);
+        fill::update(&connection, self.keys, rows).await?;
+        self.figures.add("compaction: rows", rows.to_string());
+        let request =
+            pb::CompactionRequest { revision: revision(&connection).await?, physical: true };
+        self.settle().await?;
+        disk::evict(&self.database(self.leader))?;
+        // The periodic compaction's revision is too old now.
+        *self.compactor.lock().await = Compactor::new();
+        let compact = timed(connection.call::<pb::CompactionResponse>(grpc::COMPACT, &request));
+        self.beside_puts("compaction", rate, async |_| compact.await).await?;
+        self.quiet("put after the compaction", grpc::PUT, rate).await
     }
 
     /// Starts a member again, with these additional flags. `evicts` takes its database out of the page cache. Returns the time of the start.
