@@ -11,13 +11,14 @@
 //! then gather in the raft log, whose own limits stop the leader's appends and the clients' proposals.
 //!
 //! A request that takes the database over its quota is answered when the NOSPACE alarm stands, as in etcd (`over_quota`).
-//! The stage proposes the alarm itself. It also watches the free space (`disk_space`), and knows the alarms that were raised for that
-//! (`space_alarms`). A damaged database is replaced (`repair`).
+//! The stage proposes the alarm itself. A follower lets its compactions finish first (`near_quota`). The stage also watches the free space
+//! (`disk_space`), and knows the alarms that were raised for that (`space_alarms`). A damaged database is replaced (`repair`).
 
 mod commit_timer;
 mod disk_space;
 mod due;
 mod install;
+mod near_quota;
 mod over_quota;
 mod repair;
 mod space_alarms;
@@ -124,6 +125,8 @@ pub struct Policy {
     pub compaction_batch: usize,
     /// See `compaction_batch`.
     pub compaction_pause: Duration,
+    /// Percentage of the quota above which a follower waits for its compactions.
+    pub quota_percent: u64,
     /// Time that a new leader adds to every lease: an election timeout, for the renewals that got lost on the way.
     pub lease_extension: Duration,
     /// Longest time for which the answer of a request over the quota waits for the alarm.
@@ -183,6 +186,14 @@ impl<W> Output<W> {
             && jobs.is_empty()
             && replaced.is_none()
     }
+}
+
+/// Where a batch of entries comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Raft,
+    /// The WAL, after a repair. raft has had the results of these entries before.
+    Replay,
 }
 
 /// Owns the state machine. See the [module's documentation](self).
@@ -299,7 +310,16 @@ impl<W> ApplyStage<W> {
         self.check_damage(env, output)?;
         let Some(order) = self.next_order() else { return self.replay(env, output) };
         match order {
-            Order::Apply(batch) => self.apply(batch.entries, Some(batch.done), env, output)?,
+            Order::Apply(mut batch) => {
+                let rest = batch.entries.split_off(self.entries_until_check(&batch.entries));
+                self.apply(batch.entries, Source::Raft, env, output)?;
+                if rest.is_empty() {
+                    output.inputs.push(Input::Applied(batch.done));
+                } else {
+                    self.orders
+                        .push_front(Order::Apply(raft_driver::Apply { entries: rest, ..batch }));
+                }
+            }
             Order::Install(snapshot) => self.install(&snapshot, env, output)?,
             Order::Leadership(term) => self.set_leadership(term),
             Order::Request(request) => self.take_request(request, env, output)?,
@@ -313,7 +333,9 @@ impl<W> ApplyStage<W> {
         let must_wait = match self.orders.front()? {
             // The database cannot be replaced under a commit.
             Order::Install(_) => self.has_job(),
-            Order::Apply(_) => self.is_backlog_full() || self.is_replaying(),
+            Order::Apply(_) => {
+                self.is_backlog_full() || self.is_replaying() || self.waits_for_compaction()
+            }
             Order::Leadership(_) | Order::Request(_) | Order::Stop => false,
         };
         if !must_wait {
@@ -321,8 +343,10 @@ impl<W> ApplyStage<W> {
             return self.orders.pop_front();
         }
         // The end of the job is a request too. And a former leader must stop counting the time of leases at once.
-        // Space may never return, so a stop does not wait for it, or for a replay: the WAL has the entries that stay unapplied.
-        let may_take_long = self.disk_space.commit_retry_at.is_some() || self.is_replaying();
+        // Space may never return, so a stop does not wait for it, a replay or a compaction: the WAL has the entries that stay unapplied.
+        let may_take_long = self.disk_space.commit_retry_at.is_some()
+            || self.is_replaying()
+            || self.waits_for_compaction();
         let overtakes = |order: &Order<W>| {
             matches!(order, Order::Request(_) | Order::Leadership(None))
                 || (may_take_long && matches!(order, Order::Stop))
@@ -354,6 +378,7 @@ impl<W> ApplyStage<W> {
             // The next job is started by the due work.
             Request::JobEnded => {
                 self.saved_snapshot = self.last_snapshot;
+                self.compactions.commit_ended();
                 self.set_commit_retry(None, env);
             }
             Request::CommitRefused(refused) => self.commit_refused(*refused, env)?,
@@ -394,11 +419,11 @@ impl<W> ApplyStage<W> {
         Ok(())
     }
 
-    /// Applies a batch of entries. `done` is `None` for a replay, which raft is not told of.
+    /// Applies a batch of entries.
     fn apply(
         &mut self,
         entries: Vec<raft_driver::Committed>,
-        done: Option<raft::Applied>,
+        source: Source,
         env: &mut impl Environment,
         output: &mut Output<W>,
     ) -> Result<(), machine::Fatal> {
@@ -426,7 +451,7 @@ impl<W> ApplyStage<W> {
             let mut alarm = None;
             for effect in applied.effects {
                 match effect {
-                    Effect::ConfChange(_) if done.is_none() => {}
+                    Effect::ConfChange(_) if source == Source::Replay => {}
                     Effect::ConfChange(change) => output.inputs.push(conf_change(last, &change)?),
                     Effect::RaiseAlarm(request) => alarm = Some(request),
                     Effect::EmptyEntry => self.count_leases(entry.term, env),
@@ -465,7 +490,6 @@ impl<W> ApplyStage<W> {
         }
         env.batch_applied(&self.machine);
         self.release_over_quota(output);
-        output.inputs.extend(done.map(Input::Applied));
         self.set_download_waits(false, env);
         self.check_space_if_due(begin, env);
         self.want_snapshot_if_due(last.0);

@@ -76,6 +76,8 @@ pub(crate) struct Scheduler {
     /// The bytes that the buffered deletions make the next commit write again, and the same for the last commit that was taken.
     rewritten_bytes: u64,
     taken_bytes: u64,
+    /// Commits until the pages of the last finished compaction are free: one deletes its rows, and the next releases their pages.
+    commits_until_free: u8,
 }
 
 impl Scheduler {
@@ -97,6 +99,19 @@ impl Scheduler {
         Some((first, self.waiting.back().map_or(first, Compaction::revision)))
     }
 
+    /// Returns whether a compaction is unfinished, or its pages are not free yet.
+    pub(crate) fn has_pages_to_free(&self) -> bool {
+        self.revisions().is_some() || self.commits_until_free > 0
+    }
+
+    /// Ends the pause, and lets the next compaction skip its hash.
+    pub(crate) fn hurry(&mut self) {
+        self.next_step = None;
+        if let Some(compaction) = self.waiting.front_mut() {
+            compaction.skip_hash();
+        }
+    }
+
     /// Returns when the next step is due, if the committer has no job.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         self.waiting.front().map(|_| self.next_step.unwrap_or_default())
@@ -105,6 +120,10 @@ impl Scheduler {
     pub(crate) fn commit_taken(&mut self) {
         self.has_turn = true;
         self.taken_bytes = std::mem::take(&mut self.rewritten_bytes);
+    }
+
+    pub(crate) fn commit_ended(&mut self) {
+        self.commits_until_free = self.commits_until_free.saturating_sub(1);
     }
 
     /// Records that the last commit has found no space, so its deletions are buffered again.
@@ -162,6 +181,7 @@ impl Scheduler {
         let (began, earlier_rows) = self.progress.take().unwrap_or((begin, 0));
         if has_finished {
             self.next_step = None;
+            self.commits_until_free = 2;
             let (revision, took) = (compaction.revision(), end.saturating_sub(began));
             return Ok(Some(CompactionDone { revision, rows: earlier_rows + rows, took }));
         }

@@ -110,8 +110,6 @@ struct Reported {
     wal_unused_bytes: AtomicU64,
     is_wal_purged_early: AtomicBool,
     wal_serves_after: AtomicU64,
-    /// 0 if there is no quota.
-    quota_bytes: AtomicU64,
     wal_waits: AtomicBool,
     commit_waits: AtomicBool,
     download_waits: AtomicBool,
@@ -194,15 +192,6 @@ impl Volumes {
 
     pub(crate) fn set_wal_serves_after(&self, index: u64) {
         self.reported.wal_serves_after.store(index, Ordering::Relaxed);
-    }
-
-    /// Sets the quota of the database. Call it before the log writer is created, and after each change.
-    pub fn set_quota(&self, bytes: Option<u64>) {
-        self.reported.quota_bytes.store(bytes.unwrap_or(0), Ordering::Relaxed);
-    }
-
-    pub(crate) fn quota_bytes(&self) -> Option<u64> {
-        Some(self.reported.quota_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     pub(crate) fn set_wal_unused(&self, bytes: u64) {

@@ -108,6 +108,12 @@ impl Machine {
         self.options.quota = quota;
     }
 
+    /// Returns the quota.
+    #[must_use]
+    pub fn quota(&self) -> Quota {
+        self.options.quota
+    }
+
     /// Opens a machine on a backend.
     ///
     /// `snapshot` is the raft snapshot from which the member starts, with its membership document, or the default value

@@ -40,6 +40,12 @@ impl Quota {
         Self { limit_bytes }
     }
 
+    /// Returns the limit, if there is one.
+    #[must_use]
+    pub fn limit_bytes(self) -> Option<u64> {
+        self.limit_bytes
+    }
+
     /// Whether a backend of this size has room for a request of this cost. Requests that cost nothing always fit.
     #[must_use]
     pub fn has_room(self, backend_bytes: u64, cost_bytes: u64) -> bool {

@@ -58,7 +58,7 @@ impl ObsoleteRows {
 pub struct Compaction {
     shared: Arc<Shared>,
     revision: i64,
-    /// The previous compact revision. `None` if that compaction had not finished: then no hash is computed.
+    /// The previous compact revision. `None` if no hash is computed, as when that compaction had not finished.
     previous: Option<i64>,
     incarnation: u64,
     phase: Phase,
@@ -157,6 +157,14 @@ impl Compaction {
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
+    }
+
+    /// Gives up the hash for `CompactHashCheck`, unless it is complete. The leader then skips this member, as after a restart.
+    pub fn skip_hash(&mut self) {
+        self.previous = None;
+        if matches!(self.phase, Phase::Hash { .. }) {
+            self.phase = Phase::Rows { hasher: None };
+        }
     }
 
     /// Does the next part of the work, at about the cost of looking up `limit` rows.

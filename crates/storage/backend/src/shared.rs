@@ -138,6 +138,13 @@ impl Reader {
         let stats = state.tree.stats();
         stats.size_bytes.max(stats.size_in_use_bytes() + state.uncommitted_bytes())
     }
+
+    /// Like [`Reader::size_when_committed`], without the free pages.
+    #[must_use]
+    pub fn used_when_committed(&self) -> u64 {
+        let state = self.shared.state.read();
+        state.tree.stats().size_in_use_bytes() + state.uncommitted_bytes()
+    }
 }
 
 /// See [`Reader::size`].

@@ -91,13 +91,14 @@ impl<W> ApplyStage<W> {
         env: &mut impl Environment,
     ) -> Result<(), machine::Fatal> {
         let paced = self.pace.pause_after(stepped.took, self.machine.applied(), env.now());
-        let pauses = match self.defrag.waits_for_compaction() {
-            // The caller of the defragmentation waits, often with a short timeout.
-            true if self.defrag.is_hurried => (Duration::ZERO, Duration::ZERO),
-            true => (paced, paced),
-            false => {
-                (paced, paced.max(self.compaction_step_size().1.saturating_sub(stepped.took.wall)))
-            }
+        let defrag_waits = self.defrag.waits_for_compaction();
+        // The caller of a defragmentation often has a short timeout.
+        let pauses = if self.waits_for_compaction() || (defrag_waits && self.defrag.is_hurried) {
+            (Duration::ZERO, Duration::ZERO)
+        } else if defrag_waits {
+            (paced, paced)
+        } else {
+            (paced, paced.max(self.compaction_step_size().1.saturating_sub(stepped.took.wall)))
         };
         let done = self.compactions.step_ended(stepped, self.machine.database(), pauses, env);
         if let Some(done) =
@@ -133,6 +134,9 @@ impl<W> ApplyStage<W> {
             return Some(Job::Defragment(Box::new(step)));
         }
         let allowance = self.compaction_allowance()?;
+        if self.waits_for_compaction() {
+            self.compactions.hurry();
+        }
         self.compactions
             .take_step(self.compaction_step_size(), allowance, is_commit_due, now)
             .map(|step| Job::Compact(Box::new(step)))
@@ -172,6 +176,7 @@ impl<W> ApplyStage<W> {
         let is_wanted = self.is_commit_wanted
             || self.is_snapshot_wanted
             || self.defrag.waits_for_commit()
+            || (self.waits_for_compaction() && !self.is_compacting())
             || !self.after_commit.is_empty()
             || !self.receivers.is_empty();
         // While a commit waits for space, the end of a defragmentation frees some, and a compaction can shrink the commit.

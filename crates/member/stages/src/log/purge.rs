@@ -72,9 +72,10 @@ impl Purger {
         // A restored log begins again at index 1 and term 1. So the log of a member that the restore left out may seem to match it, and only
         // a snapshot gives that member the right data.
         let may_mislead = self.files.is_restored && indexes.first() == Some(&0);
-        let sizes = (space.db_bytes, volumes.quota_bytes().unwrap_or(u64::MAX));
         volumes.set_wal_serves_after(match self.files.extends_catch_up && !may_mislead {
-            true => cheaper_after(indexes, wal.last_index(), sizes, volumes.segment_bytes()),
+            true => {
+                cheaper_after(indexes, wal.last_index(), space.db_bytes, volumes.segment_bytes())
+            }
             false => u64::MAX,
         });
         let is_purged = self.files.segments_max > 0;
@@ -191,16 +192,8 @@ impl Purger {
 }
 
 /// Returns the entry after which the WAL has all entries, and they cost a follower less than the database, in number and in bytes.
-///
-/// A follower applies them faster than it compacts. So they must also fit into the quota, at twice their size.
-fn cheaper_after(
-    indexes: &[u64],
-    last_index: u64,
-    (db_bytes, quota_bytes): (u64, u64),
-    segment_bytes: u64,
-) -> u64 {
-    let bytes = db_bytes.max(segment_bytes).min(quota_bytes.saturating_sub(db_bytes) / 2);
-    let segments = usize::try_from(bytes / segment_bytes).unwrap_or(usize::MAX);
+fn cheaper_after(indexes: &[u64], last_index: u64, db_bytes: u64, segment_bytes: u64) -> u64 {
+    let segments = usize::try_from(db_bytes / segment_bytes).unwrap_or(usize::MAX).max(1);
     let first = indexes.get(indexes.len().saturating_sub(segments)).copied().unwrap_or(u64::MAX);
     first.saturating_sub(1).max(last_index.saturating_sub(db_bytes / DB_BYTES_PER_ENTRY))
 }
@@ -216,11 +209,8 @@ mod tests {
         for (db_bytes, expected) in
             [(8000 * MB, 1000), (191 * MB, 4000), (10 * MB, 5000), (MB / 4, 5244), (0, 5500)]
         {
-            let after = cheaper_after(&indexes, 5500, (db_bytes, u64::MAX), 64 * MB);
+            let after = cheaper_after(&indexes, 5500, db_bytes, 64 * MB);
             assert_eq!(after, expected, "{db_bytes}");
         }
-        let within = |quota_mb| cheaper_after(&indexes, 5500, (1000 * MB, quota_mb * MB), 64 * MB);
-        assert_eq!([2000, 1256, 1128].map(within), [1000, 4000, 5000]);
-        assert!(within(1127) > 5500 && within(900) > 5500);
     }
 }

@@ -415,7 +415,6 @@ fn new_node_loop(
     let ::bootstrap::Member { mut replica, machine, compaction, wal, dirs, snapshot_index, .. } =
         parts;
     let (config, volumes) = (&server.config, &server.storage.volumes);
-    volumes.set_quota(config.quota_bytes());
     let log_files = LogFiles {
         is_restored,
         parent: dirs.wal_parent,
@@ -439,6 +438,7 @@ fn new_node_loop(
         snapshot_bytes: snapshot_bytes(config.max_wals, limits),
         compaction_batch: config.compaction_batch_limit,
         compaction_pause: config.compaction_sleep,
+        quota_percent: 90,
         lease_extension: config.election,
         request_timeout: config.request_timeout(),
     };

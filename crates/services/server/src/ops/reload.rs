@@ -126,7 +126,6 @@ fn apply(server: &Server, prepared: Prepared, requester: &Requester) -> Result<(
     server.rate_limits.configure(&new);
     let changed: Vec<String> =
         changed.map(|setting| format!("{}={}", setting.name, setting.value)).collect();
-    server.storage.volumes.set_quota(new.quota_bytes());
     server.runtime.set(new);
     server.pipeline.node.send_all([Request::SetQuota(server.runtime.quota()).into()]);
     // Before the log level changes, which may hide this line.

@@ -100,6 +100,8 @@ pub(super) struct Swarm {
     pub(super) files_kept: usize,
     /// See [`stages::LogFiles::extends_catch_up`].
     pub(super) extends_catch_up: bool,
+    /// Whether followers behave as near their quota: they wait for compactions, which skip their hash.
+    pub(super) is_near_quota: bool,
     /// Size of the pieces in which a database is sent.
     pub(super) piece_bytes: usize,
     /// Approximate time to send a database. It takes longer if it has many pieces.
@@ -214,6 +216,7 @@ impl Swarm {
             compaction_batch: size(pick(rng, &[3, 10, 100])),
             files_kept: size(pick(rng, &[1, 2, 5])),
             extends_catch_up: Stream::new(seed, "catch-up from the WAL").percent(50),
+            is_near_quota: Stream::new(seed, "near the quota").percent(25),
             piece_bytes: size(pick(rng, &[2_000, 16_384, 65_536])),
             transfer_us: pick(transfers, &[0, 0, 0, 0, SECOND_US, 4 * SECOND_US]),
             lost_answer_percent: pick(transfers, &[0, 0, 0, 20]),
@@ -267,6 +270,8 @@ impl Swarm {
             commit_us: (100, 20_000),
             flags: Flags { commit_interval_us: 100_000, ..self.flags },
             changes_flags: false,
+            // A follower would wait for two slow commits after each compaction.
+            is_near_quota: false,
             transfer_us: 0,
             think_us: 40_000,
             mix: MIX,

@@ -92,3 +92,22 @@ fn empty_member_of_a_restored_cluster_gets_a_snapshot() {
     site.wait_for_log(2, "received and saved database snapshot");
     site.wait_for_value(2, "restored");
 }
+
+#[test]
+fn follower_that_replays_more_than_its_quota_raises_no_alarm() {
+    let mut site = Site::running(3, &["--quota-backend-bytes=20000000", "--unsafe-no-fsync"]);
+    site.stop(2);
+    for _ in 0..8 {
+        write(&site, "large", 5, 100_000);
+        site.ctl(0, "compaction --current --physical").unwrap();
+        // The second commit after a compaction can reuse its pages.
+        site.ctl(0, "put k v").unwrap();
+        site.ctl(0, "compaction --current --physical").unwrap();
+    }
+    site.ctl(0, "put k last").unwrap();
+    site.start(2, &["--compaction-batch-limit=1", "--compaction-sleep-interval=1h"]);
+    site.wait_for_value(2, "last");
+    site.ctl(2, "put k more").unwrap();
+    assert_eq!(site.ctl(0, "alarm list").unwrap(), "");
+    assert!(!site.log(2).contains("received and saved database snapshot"));
+}
