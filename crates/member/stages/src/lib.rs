@@ -25,7 +25,7 @@
 //! of all background work, and [`stall`] decides when a disk counts as stalled.
 //!
 //! [`WalReader`] reads old entries for followers, [`heal`] replaces a damaged WAL, and [`space`] has the budget of disk space.
-//! [`authority`] decides when a leader may renew and expire leases.
+//! [`authority`] decides when a leader may renew and expire leases, and [`expiry`] is the loop that revokes them.
 //!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
 //! clock, starts a thread or waits for anything but files.
@@ -45,6 +45,7 @@ pub mod commit;
 pub mod compaction;
 pub mod defrag;
 mod environment;
+pub mod expiry;
 pub mod heal;
 pub mod log;
 pub mod node;

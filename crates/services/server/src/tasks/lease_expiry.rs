@@ -1,18 +1,19 @@
 //! Revokes expired leases and checkpoints the others, whenever this member leads.
 //!
-//! [`stages::authority`] decides whether it may, and [`Pace`] when a round of up to [`lease::EXPIRED_PER_ROUND`] revocations begins. This
-//! task gives them the time and the voters' applied indexes. Each round and each status request is a task of its own, so a slow commit or
-//! a voter that does not respond delays no round.
+//! [`stages::expiry`] makes the decisions. This task gives it the time and the voters' applied indexes, and proposes its entries. Each round
+//! and each status request is a task of its own, so a slow commit or a voter that does not respond delays no round.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use lease::{LeaseId, Pace};
+use lease::LeaseId;
 use machine::{Member, RequestError};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest};
 use raft::Term;
+use stages::expiry::{self, Expiry, Leader, Round};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
@@ -46,35 +47,40 @@ async fn tick(server: &Server) {
 }
 
 async fn expire(server: &Arc<Server>) {
-    let (mut pace, mut voters, mut rounds) = (Pace::default(), Voters::default(), JoinSet::new());
-    let mut leadership = server.raft.status.leadership();
+    let (mut expiry, mut voters, mut rounds) =
+        (Expiry::default(), Voters::default(), JoinSet::new());
+    let status = &server.raft.status;
+    let mut leadership = status.leadership();
     loop {
-        // A follower needs no timer. Its last rounds end first, because their duration sets the pace.
-        while !server.raft.status.is_leader()
-            && let Some(Ok(round)) = rounds.join_next().await
-        {
-            pace.end_round(round, server.leases.now());
-        }
-        // The wait fails only if the sender is dropped, but `server` owns it.
-        let _ = leadership.wait_for(|_| server.raft.status.is_leader()).await;
-        let applied = if pace.has_backlog() { voters.poll(server) } else { Vec::new() };
-        let next_round = pace.next_round(server.raft.status.commit().0, &applied);
-        let wait = next_round.map_or(Duration::MAX, |at| at.saturating_sub(server.leases.now()));
+        // A follower needs no timer. The wait fails only if the sender is dropped, but `server` owns it.
+        let _ = leadership.wait_for(|_| status.is_leader()).await;
+        let applied = if expiry.needs_voters() { voters.poll(server) } else { Vec::new() };
+        let deadline = expiry.deadline(&leader(server), &applied);
+        let wait = deadline.map_or(Duration::MAX, |at| at.saturating_sub(server.leases.now()));
         if wait.is_zero() {
-            let (term, expired) = take_due(server).await;
-            let round = pace.begin_round(&server.leases.lessor(), &expired, server.leases.now());
+            let mut round = begin_round(server, &mut expiry).await;
             let server = Arc::clone(server);
             rounds.spawn(async move {
-                revoke_all(&server, term, expired).await;
+                revoke_all(&server, round.term, mem::take(&mut round.due.expired)).await;
                 round
             });
             continue;
         }
         tokio::select! {
             () = sleep(wait) => {}
-            Some(Ok(round)) = rounds.join_next() => pace.end_round(round, server.leases.now()),
+            Some(Ok(round)) = rounds.join_next() => expiry.end_round(round, server.leases.now()),
             Some(()) = voters.receive() => {}
         }
+    }
+}
+
+fn leader(server: &Server) -> Leader {
+    let status = &server.raft.status;
+    Leader {
+        term: status.term(),
+        commit: status.commit(),
+        authority: status.authority(),
+        is_quarantined: server.health.quarantined.is_set(),
     }
 }
 
@@ -119,24 +125,21 @@ impl Voters {
     }
 }
 
-/// Proposes the checkpoints that are due. Returns the leases of the next round, and the term in which they may be revoked.
-async fn take_due(server: &Arc<Server>) -> (Term, Vec<LeaseId>) {
-    // A quarantined leader refuses renewals until it has handed over.
-    if !server.raft.status.is_leader() || server.health.quarantined.is_set() {
-        return (server.raft.status.term(), Vec::new());
-    }
+/// Begins a round, and proposes its checkpoints.
+async fn begin_round(server: &Server, expiry: &mut Expiry) -> Round {
     let checkpointing = Arc::clone(&server.leases.checkpointing).lock_owned().await;
-    let authority = server.raft.status.authority();
-    let due = authority.due_leases(&mut server.leases.lessor(), server.leases.now());
-    if !due.checkpoints.is_empty() {
+    let leader = leader(server);
+    let mut round = expiry.begin_round(&leader, &mut server.leases.lessor(), server.leases.now());
+    let (term, checkpoints) = (round.term, mem::take(&mut round.due.checkpoints));
+    if !checkpoints.is_empty() {
         // In a separate task, because revocations must not wait for it.
         let raft = server.raft.clone();
         tokio::spawn(async move {
-            checkpoint(&raft, authority.term, &due.checkpoints).await;
+            checkpoint(&raft, term, &checkpoints).await;
             drop(checkpointing);
         });
     }
-    (authority.term, due.expired)
+    round
 }
 
 async fn revoke_all(server: &Arc<Server>, term: Term, expired: Vec<LeaseId>) {
@@ -149,8 +152,7 @@ async fn revoke_all(server: &Arc<Server>, term: Term, expired: Vec<LeaseId>) {
 }
 
 async fn revoke(server: &Server, term: Term, id: LeaseId) {
-    // While this revocation waited for its turn, a client may have revoked the lease and granted another with the same ID.
-    if !server.leases.lessor().is_expired(id, server.leases.now()) {
+    if !expiry::is_still_due(id, &mut server.leases.lessor(), server.leases.now()) {
         return;
     }
     tracing::debug!(lease_id = %id, "revoking an expired lease");

@@ -1,5 +1,6 @@
-//! How a member renews and expires leases. [`stages::authority`] decides when it may.
+//! How a member renews and expires leases. [`stages::authority`] and [`stages::expiry`] make the decisions.
 
+use std::collections::BTreeSet;
 use std::mem;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use proto::etcdserverpb::{LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRe
 use raft::{Role, Term};
 use raft_driver::Input;
 use stages::Authority;
+use stages::expiry::{self, Expiry, Leader, Round};
 
 use super::client::{Answer, Op, proposal};
 use super::env::{Env, Event, Step};
@@ -27,6 +29,48 @@ pub(super) struct PendingRenewal {
     term: u64,
     /// When it arrived, on the member's clock and in virtual time.
     arrived: (Duration, u64),
+}
+
+/// Longest time between two runs of the expiry loop, which also lets the lessor detect pauses.
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Time after which a revocation counts as failed.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// The expiry loop, and the rounds that it has begun.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    expiry: Expiry,
+    open: Vec<OpenRound>,
+}
+
+/// A round keeps the leases whose revocations are not proposed yet.
+#[derive(Debug)]
+struct OpenRound {
+    round: Round,
+    /// The revocations that have no result yet, and when they were proposed.
+    requests: BTreeSet<u64>,
+    proposed: Duration,
+}
+
+impl Rounds {
+    /// Records the result of a request, and ends the rounds that wait for nothing more.
+    pub(super) fn request_ended(&mut self, name: u64, now: Duration) {
+        for open in &mut self.open {
+            open.requests.remove(&name);
+        }
+        self.end_finished(now);
+    }
+
+    fn end_finished(&mut self, now: Duration) {
+        let has_ended = |open: &mut OpenRound| {
+            open.round.due.expired.is_empty()
+                && (open.requests.is_empty() || now >= open.proposed + REQUEST_TIMEOUT)
+        };
+        for open in self.open.extract_if(.., has_ended) {
+            self.expiry.end_round(open.round, now);
+        }
+    }
 }
 
 impl Live {
@@ -110,30 +154,58 @@ impl Live {
         self.push_raft_input(Input::ProposeAsLeader(term, proposal(name, request)), env);
     }
 
-    /// Revokes expired leases and proposes checkpoints for the others, as the server does while the member leads.
-    pub(super) fn expire(&mut self, env: &mut Env) {
+    /// Runs the expiry loop. Returns the time until it must run again.
+    pub(super) fn expire(&mut self, env: &mut Env) -> Duration {
+        let now = self.local(env);
         // A lessor that notices pauses would hide these bugs.
         if !matches!(env.plant, PlantedBug::AuthorityNeverEnds | PlantedBug::DeposedLeaderRevokes) {
-            lock(&self.machine().lessor()).tick(self.local(env));
+            lock(&self.machine().lessor()).tick(now);
         }
-        if self.is_quarantined() {
-            return;
+        let leader = Leader {
+            term: self.status.term,
+            commit: self.status.commit,
+            authority: self.authority,
+            is_quarantined: self.is_quarantined(),
+        };
+        let leads =
+            self.status.role == Role::Leader || env.plant == PlantedBug::DeposedLeaderRevokes;
+        // The voters report no applied index, like those that run etcd.
+        let deadline = |rounds: &Rounds| rounds.expiry.deadline(&leader, &[None]).filter(|_| leads);
+        if deadline(&self.rounds).is_some_and(|deadline| deadline <= now) {
+            self.begin_round(&leader, env);
         }
-        if self.status.role == Role::Leader || env.plant == PlantedBug::DeposedLeaderRevokes {
-            let term = self.authority.term;
-            let lessor = self.machine().lessor();
-            let due = self.authority.due_leases(&mut lock(&lessor), self.local(env));
-            for (id, rest) in due.checkpoints {
-                env.mark(Mark::LeaseCheckpointed);
-                self.propose_checkpoint(term, id, rest, env);
+        if env.is_calm || !env.leases.percent(env.swarm.revocations_wait_percent) {
+            let mut open = mem::take(&mut self.rounds.open);
+            open.iter_mut().for_each(|open| self.propose_revocations(open, env));
+            self.rounds.open = open;
+        }
+        self.rounds.end_finished(now);
+        let wait = deadline(&self.rounds).map(|deadline| deadline.saturating_sub(now));
+        wait.unwrap_or(EXPIRY_INTERVAL).clamp(Duration::from_millis(1), EXPIRY_INTERVAL)
+    }
+
+    fn begin_round(&mut self, leader: &Leader, env: &mut Env) {
+        let (lessor, now) = (self.machine().lessor(), self.local(env));
+        let mut round = self.rounds.expiry.begin_round(leader, &mut lock(&lessor), now);
+        for (id, rest) in mem::take(&mut round.due.checkpoints) {
+            env.mark(Mark::LeaseCheckpointed);
+            self.propose_checkpoint(round.term, id, rest, env);
+        }
+        self.rounds.open.push(OpenRound { round, requests: BTreeSet::new(), proposed: now });
+    }
+
+    fn propose_revocations(&mut self, open: &mut OpenRound, env: &mut Env) {
+        let (term, now) = (open.round.term, self.local(env));
+        for id in mem::take(&mut open.round.due.expired) {
+            // This check would hide the bug in most runs.
+            if env.plant != PlantedBug::RevokeOutlivesTerm
+                && !expiry::is_still_due(id, &mut lock(&self.machine().lessor()), now)
+            {
+                continue;
             }
-            self.revocations.extend(due.expired.into_iter().map(|id| (term, id)));
-        }
-        if !env.is_calm && env.leases.percent(env.swarm.revocations_wait_percent) {
-            return;
-        }
-        for (term, LeaseId(id)) in mem::take(&mut self.revocations) {
-            let name = env.name();
+            let (name, LeaseId(id)) = (env.name(), id);
+            open.requests.insert(name);
+            open.proposed = now;
             env.witness.expires(name, id);
             env.trace(self.id(), "expired", [id.unsigned_abs(), name, term.0]);
             let proposal = proposal(name, Request::LeaseRevoke(LeaseRevokeRequest { id }));

@@ -144,8 +144,7 @@ pub(super) struct Live {
     pub(super) confirmed: Vec<(u64, PendingRead)>,
     pub(super) authority: Authority,
     pub(super) renewals: Vec<PendingRenewal>,
-    /// Expired leases whose revocations are not proposed yet, with the term of that decision.
-    pub(super) revocations: Vec<(raft::Term, lease::LeaseId)>,
+    pub(super) rounds: super::leases::Rounds,
     /// Clients and numbers of their operations, by the id of the request whose outcome they wait for.
     pub(super) waiters: BTreeMap<u64, (usize, u64)>,
     /// Databases to be sent to other members.
@@ -340,7 +339,7 @@ impl Node {
             confirmed: Vec::new(),
             authority: Authority::default(),
             renewals: Vec::new(),
-            revocations: Vec::new(),
+            rounds: super::leases::Rounds::default(),
             waiters: BTreeMap::new(),
             outgoing: Vec::new(),
             stale: None,

@@ -73,6 +73,7 @@ impl Live {
                 env.trace(self.id(), "dropped", [request_id, 0, 0]);
                 env.mark(Mark::WriteDropped);
                 env.witness.drops(request_id)?;
+                self.rounds.request_ended(request_id, self.local(env));
                 if let Some((client, number)) = self.waiters.remove(&request_id) {
                     self.answer(client, number, Answer::Unavailable, env);
                 }
@@ -318,6 +319,7 @@ impl Live {
     }
 
     fn answer_write(&mut self, name: u64, outcome: &machine::Outcome, env: &mut Env) -> Step {
+        self.rounds.request_ended(name, self.local(env));
         let Some((client, number)) = self.waiters.remove(&name) else { return Ok(()) };
         if matches!(outcome, Ok(answer) if matches!(answer.response, machine::Response::Members(_)))
         {

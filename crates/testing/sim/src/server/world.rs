@@ -19,9 +19,6 @@ use super::volumes::{DISARM_US, Placement};
 use super::watching::Watcher;
 use crate::violation::{Violation, broken};
 
-/// Interval between two searches for expired leases.
-const EXPIRY_US: u64 = 500_000;
-
 /// Maximum number of events at the same virtual time. More of them mean an endless loop.
 const EVENTS_AT_ONCE_MAX: u64 = 100_000;
 
@@ -240,8 +237,8 @@ impl World {
                 Ok(())
             }
             Actor::Expiry => {
-                live.expire(env);
-                env.after(EXPIRY_US, Event::Run(life, Actor::Expiry));
+                let wait_us = u64::try_from(live.expire(env).as_micros()).unwrap_or(u64::MAX);
+                env.after(wait_us, Event::Run(life, Actor::Expiry));
                 Ok(())
             }
         };
