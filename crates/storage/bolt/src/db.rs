@@ -430,6 +430,14 @@ impl Db {
     pub(crate) fn write_pages(&self, view: &View, at: PageId, bytes: &[u8]) -> Result<(), Error> {
         let page_size = index(u64::from(self.page_size()));
         let file = &self.shared.file;
+        assert!(bytes.len().is_multiple_of(page_size), "a part of a page is written at {at:?}");
+        assert!(at.0 >= 2, "data is written over a meta page");
+        // Copy on write: after a crash, the current state must be whole.
+        let in_use = self.in_use();
+        for page in (at.0..).take(bytes.len() / page_size) {
+            assert!(!in_use.contains(page), "page {page} of the current state is overwritten");
+        }
+        drop(in_use);
         let offset = at.0 * page_size as u64;
         file.io("write", file.file.write_at(bytes, offset))?;
         view.check_written(at, bytes, page_size).map_err(|damage| file.corrupt(page_size, damage))
@@ -446,6 +454,10 @@ impl Db {
         let file = &self.shared.file;
         let meta = state.meta;
         let place = meta.tx.0 % 2;
+        let current = self.current().meta;
+        assert_ne!(place, writer.place, "the meta page of the current state is overwritten");
+        assert!(meta.tx > current.tx, "{:?} does not follow {:?}", meta.tx, current.tx);
+        assert!(meta.high_water >= current.high_water, "a commit has lowered the high water mark");
         let page = meta.encode_page(place);
         let result = self.sync_data().and_then(|()| {
             file.io("write", file.file.write_at(&page, place * u64::from(meta.page_size)))?;

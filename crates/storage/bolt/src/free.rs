@@ -206,6 +206,7 @@ impl PageAllocator {
 
     /// Frees the pending pages that no reader uses any more. `readers` are the states that are being read, in ascending order.
     pub(crate) fn release(&mut self, readers: &[TxId]) {
+        assert!(readers.is_sorted(), "readers {readers:?} are not in order");
         let mut look_at = std::mem::take(&mut self.newly_freed);
         let gone: Vec<TxId> = self
             .waiting
@@ -227,8 +228,9 @@ impl PageAllocator {
                 }
                 Some(_) | None => {
                     for page in freed.run.range() {
-                        self.pending.remove(page);
-                        self.free.insert(page);
+                        let was_pending = self.pending.remove(page);
+                        let is_new = self.free.insert(page);
+                        assert!(was_pending && is_new, "page {page} is released twice");
                     }
                 }
             }
@@ -237,12 +239,18 @@ impl PageAllocator {
 
     /// Allocates a run for transaction `tx`: the lowest free one, or new pages at the high water mark.
     pub(crate) fn allocate(&mut self, pages: u64, tx: TxId) -> PageId {
+        assert!(pages > 0, "an empty run is allocated");
         let floor = self.search_starts.range(..=pages).map(|(_, &page)| page).max().unwrap_or(0);
         let found = if pages > self.free.count() { None } else { self.free.find_run(pages, floor) };
         let start = match found {
             Some(start) => {
                 for page in start..start + pages {
-                    self.free.remove(page);
+                    let was_free = self.free.remove(page);
+                    assert!(was_free, "page {page} is allocated twice");
+                    assert!(
+                        !self.pending.contains(page),
+                        "page {page} is allocated under a reader"
+                    );
                 }
                 self.search_starts.insert(pages, start + pages);
                 start
@@ -282,12 +290,14 @@ impl PageAllocator {
 
     /// Undoes a commit that was not published. It has allocated these runs, and began with this high water mark.
     pub(crate) fn roll_back(&mut self, allocated: impl Iterator<Item = Run>, high_water: PageId) {
+        assert!(high_water.0 <= self.high_water, "a commit has lowered the high water mark");
         // `release` has emptied this list when the transaction began.
         for page in self.newly_freed.drain(..).flat_map(|freed| freed.run.range()) {
             self.pending.remove(page);
         }
         for page in allocated.flat_map(Run::range).filter(|page| *page < high_water.0) {
-            self.free.insert(page);
+            let is_new = self.free.insert(page);
+            assert!(is_new, "page {page} is rolled back, but was not allocated");
         }
         self.high_water = high_water.0;
         self.born.truncate(index(high_water.0));

@@ -73,6 +73,7 @@ pub(crate) fn encode(pages: &[u64], run: Run, page_size: usize) -> Vec<u8> {
     for page in pages {
         bytes.extend_from_slice(&page.to_le_bytes());
     }
+    assert!(bytes.len() <= index(run.pages) * page_size, "the free list exceeds {run:?}");
     bytes.resize(index(run.pages) * page_size, 0);
     bytes
 }

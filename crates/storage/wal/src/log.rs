@@ -377,6 +377,7 @@ impl Wal {
 
     /// Reserves space up to a step beyond `end`, if the volume has it.
     fn grow(&mut self, end: u64) -> Result<bool, Error> {
+        assert!(end > self.reserved_bytes && end >= self.offset, "the segment would shrink");
         let Segment { file, path, .. } = &self.current;
         let step_bytes = self.preallocator.step_bytes();
         let (old_bytes, new_bytes) = (self.reserved_bytes.max(self.offset), end + step_bytes);
@@ -441,6 +442,9 @@ impl Wal {
     /// Writes the staged records. If they find no space, they take that of the next segment: on a copy-on-write file system, a
     /// reservation is no guarantee.
     fn write_buffer(&self) -> Result<(), Error> {
+        assert!(!self.has_failed, "a record follows a failed write");
+        // Otherwise the length of a frame could be torn.
+        assert!(self.staged.buffer.len().is_multiple_of(8), "the staged frames are not aligned");
         let write = || self.current.file.write_at(&self.staged.buffer, self.offset);
         let written = match write() {
             Err(error) if vfs::is_volume_full(&error) && self.preallocator.release()? => write(),
@@ -493,6 +497,8 @@ impl Wal {
             self.older.iter().map(|segment| segment.name.index).chain([self.current.name.index]);
         let below = all.take_while(|&first| first < index).count();
         self.older.drain(..below.saturating_sub(1).min(self.older.len()));
+        let oldest = self.older.front().unwrap_or(&self.current).name.index;
+        assert!(below == 0 || oldest < index, "the segment with entry {index} is released");
         self.publish_needed();
     }
 
@@ -641,6 +647,8 @@ impl Wal {
     /// The old segment and the first records of the new one are durable before the new one gets its name: only the
     /// last segment may end inside a record, and the chain of checksums continues from one segment to the next.
     fn cut(&mut self, reserved: Reserved) -> Result<(), Error> {
+        assert!(self.staged.buffer.is_empty(), "a segment is cut before its records are written");
+        assert!(!self.is_unsynced, "a segment is cut before its records are synced");
         let old = &self.current;
         old.file.set_len(self.offset).map_err(Error::io(&old.path, "truncate the full segment"))?;
         old.file.sync_data().map_err(Error::io(&old.path, "sync"))?;

@@ -30,7 +30,12 @@ impl ZeroFill {
         segment_bytes: u64,
     ) -> std::io::Result<()> {
         // One write for each block. For a larger write Linux takes a large folio, and counts all of it as written at each later sync.
-        self.next_blocks(append, segment_bytes).try_for_each(|offset| file.write_at(ZEROS, offset))
+        let records_end = append.end;
+        for offset in self.next_blocks(append, segment_bytes) {
+            assert!(offset >= records_end, "zeros at {offset} would cover records");
+            file.write_at(ZEROS, offset)?;
+        }
+        Ok(())
     }
 
     /// Returns the offsets of the blocks to fill.

@@ -263,6 +263,7 @@ impl Draft {
             });
             from = to;
         }
+        assert_eq!(from, items.len(), "a split has lost items");
         context.nodes_split += u64::from(parts.len() + usize::from(kept.is_some()) > 1);
         Ok(NodePages { kept, parts })
     }
@@ -318,6 +319,12 @@ impl Draft {
         let mut start = PageId(0);
         let mut end = PageId(0);
         for image in &spilled.images {
+            assert!(image.run.start >= end, "{:?} overlaps the run before it", image.run);
+            assert!(
+                image.run.range().end <= spilled.meta.high_water.0,
+                "{:?} is beyond the high water mark",
+                image.run
+            );
             let len_bytes = index(image.run.pages) * page_size;
             if image.run.start != end || buffer.len() + len_bytes > WRITE_BYTES {
                 flush(start, &mut buffer)?;
@@ -327,6 +334,7 @@ impl Draft {
             match &image.content {
                 ImageContent::Items { node, from, to, is_in_key_bucket } => {
                     self.encode_items(&mut buffer, *node, *from, *to, image.run);
+                    assert!(buffer.len() <= at + len_bytes, "a node exceeds {:?}", image.run);
                     buffer.resize(at + len_bytes, 0);
                     let page = Page::parse(image.run.start, &buffer[at..], page_size);
                     let page = page.map_err(|damage| self.corrupt(damage))?;
