@@ -39,55 +39,7 @@ impl Catalog {
     /// Returns the chains whose logs are still to be [added](Catalog::add_log). Repeat this until there are none.
     #[must_use]
     pub fn missing_logs(&self, scope: Scope) -> BTreeSet<ChainId> {
-        let all = self.listed.keys().copied();
-        let usable: BTreeSet<_> = self.chains.iter().map(Chain::id).collect();
-        let unusable = all.clone().filter(|id| !usable.contains(id) && self.has_log(*id));
-        let needed: Vec<ChainId> = match scope {
-            Scope::Backups => Vec::new(),
-            Scope::All => all.collect(),
-            Scope::Overview => {
-                all.filter(|id| !self.has_summary(*id) || !usable.contains(id)).collect()
-            }
-            Scope::Chain(id) => vec![id],
-            Scope::Timeline(id) => self.timeline_of(id).into_iter().map(Chain::id).collect(),
-            Scope::Restore(target) => {
-                let mut nearest = self.newest_of_each_writer(OPEN_LOGS, |chain| {
-                    target.compare(chain.manifest.first()).is_le()
-                });
-                if let Target::Time(time) = target {
-                    nearest.extend(self.logs_around(time));
-                }
-                let newest = [nearest, self.newest_of_each_writer(OPEN_LOGS, |_| true)].concat();
-                // Only clocks order the chains that start at one index, so any of them may have the writes after an idle time.
-                let start = |chain: &Chain| (chain.timeline, chain.start().index);
-                let starts: BTreeSet<_> =
-                    newest.into_iter().filter_map(|id| self.chain(id)).map(start).collect();
-                let tied = self.chains.iter().filter(|chain| starts.contains(&start(chain)));
-                tied.map(Chain::id).chain(unusable.rev().take(RECENT_CHAINS)).collect()
-            }
-            Scope::Survey(cluster_id) => {
-                let is_own = |chain: &Chain| chain.manifest.cluster_id == cluster_id;
-                let recent = self
-                    .chains
-                    .iter()
-                    .rev()
-                    .filter(|chain| is_own(chain) && chain.is_full_backup())
-                    .take(RECENT_CHAINS);
-                let unusable = unusable.rev().take(RECENT_CHAINS);
-                recent
-                    .map(Chain::id)
-                    .chain(self.newest_of_each_writer(OPEN_LOGS, is_own))
-                    .chain(unusable)
-                    .collect()
-            }
-            Scope::Prune(retention, verified) => {
-                let expired =
-                    self.expired(&retention, verified).into_iter().map(|(chain, _)| chain.id());
-                let expired = expired.filter(|id| self.has_log(*id)).take(LOGS_PER_PRUNE);
-                let old = self.unsummarised(verified).map(Chain::id);
-                expired.chain(old).chain(unusable.take(LOGS_PER_PRUNE)).chain([verified]).collect()
-            }
-        };
+        let needed = self.needed_logs(scope);
         let is_unlisted =
             |id: &ChainId| self.listed.get(id).is_some_and(|found| found.log == Log::Unlisted);
         if scope == Scope::Overview {
@@ -100,6 +52,74 @@ impl Catalog {
             .copied()
             .filter(|id| is_unlisted(id) && backups.contains(&self.backup_of(*id)))
             .collect()
+    }
+
+    /// Returns the chains whose logs a task reads.
+    fn needed_logs(&self, scope: Scope) -> Vec<ChainId> {
+        let all = self.listed.keys().copied();
+        match scope {
+            Scope::Backups => Vec::new(),
+            Scope::All => all.collect(),
+            Scope::Overview => {
+                let usable = self.usable_chains();
+                all.filter(|id| !self.has_summary(*id) || !usable.contains(id)).collect()
+            }
+            Scope::Chain(id) => vec![id],
+            Scope::Timeline(id) => self.timeline_of(id).into_iter().map(Chain::id).collect(),
+            Scope::Restore(target) => self.logs_to_restore(target),
+            Scope::Survey(cluster_id) => self.logs_to_survey(cluster_id),
+            Scope::Prune(retention, verified) => self.logs_to_prune(&retention, verified),
+        }
+    }
+
+    /// The logs that reach the target, and the newest ones, which show where the archive ends.
+    fn logs_to_restore(&self, target: Target) -> Vec<ChainId> {
+        let starts_before_target = |chain: &Chain| target.compare(chain.manifest.first()).is_le();
+        let mut nearest = self.newest_of_each_writer(OPEN_LOGS, starts_before_target);
+        if let Target::Time(time) = target {
+            nearest.extend(self.logs_around(time));
+        }
+        nearest.extend(self.newest_of_each_writer(OPEN_LOGS, |_| true));
+
+        // Only clocks order the chains that start at one index, so any of them may have the writes after an idle time.
+        let start = |chain: &Chain| (chain.timeline, chain.start().index);
+        let starts: BTreeSet<_> =
+            nearest.into_iter().filter_map(|id| self.chain(id)).map(start).collect();
+        let tied = self.chains.iter().filter(|chain| starts.contains(&start(chain)));
+        let mut logs: Vec<ChainId> = tied.map(Chain::id).collect();
+        logs.extend(self.unusable_logs().into_iter().rev().take(RECENT_CHAINS));
+        logs
+    }
+
+    /// The logs of a cluster's recent full backups, and those that its members may still write.
+    fn logs_to_survey(&self, cluster_id: ids::ClusterId) -> Vec<ChainId> {
+        let is_own = |chain: &Chain| chain.manifest.cluster_id == cluster_id;
+        let backups = self.chains.iter().filter(|chain| is_own(chain) && chain.is_full_backup());
+        let mut logs: Vec<ChainId> = backups.rev().take(RECENT_CHAINS).map(Chain::id).collect();
+        logs.extend(self.newest_of_each_writer(OPEN_LOGS, is_own));
+        logs.extend(self.unusable_logs().into_iter().rev().take(RECENT_CHAINS));
+        logs
+    }
+
+    /// The next logs to delete and to summarise, and that of the verified backup.
+    fn logs_to_prune(&self, retention: &Retention, verified: ChainId) -> Vec<ChainId> {
+        let expired = self.expired(retention, verified).into_iter().map(|(chain, _)| chain.id());
+        let mut logs: Vec<ChainId> =
+            expired.filter(|id| self.has_log(*id)).take(LOGS_PER_PRUNE).collect();
+        logs.extend(self.unsummarised(verified).map(Chain::id));
+        logs.extend(self.unusable_logs().into_iter().take(LOGS_PER_PRUNE));
+        logs.push(verified);
+        logs
+    }
+
+    fn usable_chains(&self) -> BTreeSet<ChainId> {
+        self.chains.iter().map(Chain::id).collect()
+    }
+
+    /// Returns the logs that belong to no usable chain, oldest first.
+    fn unusable_logs(&self) -> Vec<ChainId> {
+        let usable = self.usable_chains();
+        self.listed.keys().copied().filter(|id| !usable.contains(id) && self.has_log(*id)).collect()
     }
 
     /// Returns the summaries to write for the old, intact logs in the timeline of `verified`.

@@ -108,9 +108,17 @@ struct TermState {
     readers: BTreeSet<u64>,
     /// Whether the last statuses showed an unfit member.
     has_unfit: bool,
-    /// Number of databases sent to each member that still asks for one, and the earliest time of the next.
-    repairs: BTreeMap<u64, (u32, Duration)>,
+    /// The members that were sent a database, and still ask for one.
+    repairs: BTreeMap<u64, Backoff>,
     reasons: BTreeMap<(Withheld, u64), &'static str>,
+}
+
+/// The pause before a member is sent the next database.
+#[derive(Debug, Default)]
+struct Backoff {
+    until: Duration,
+    /// How often the next pause is doubled.
+    doublings: u32,
 }
 
 impl Supervisor {
@@ -202,37 +210,60 @@ impl Supervisor {
         })
     }
 
-    /// A member that does not keep its log gets no entries during its repair, so the others must be a quorum.
+    /// Sends the database to the requester whose backoff ends first, unless this leader is unfit or the quorum needs that member.
     fn repair(&mut self, facts: &Facts, others: &[Candidate], now: Duration) -> Option<Action> {
-        let asks =
-            |other: &&Candidate| other.status.known().is_some_and(|found| found.wants_repair);
-        let is_done = |other: &Candidate| other.status.known().is_some() && !asks(&other);
+        // A member that does not respond may still need its repair, so it keeps its backoff.
+        let may_want_repair =
+            |other: &Candidate| other.status.known().is_none_or(|status| status.wants_repair);
         self.term
             .repairs
-            .retain(|id, _| others.iter().any(|other| other.id == *id && !is_done(other)));
-        let next_time = |id: &u64| self.term.repairs.get(id).map(|(_, next)| *next);
-        let next = others.iter().filter(asks).min_by_key(|other| next_time(&other.id))?;
-        let (member, keeps_log) = (next.id, next.status.known()?.keeps_log);
+            .retain(|id, _| others.iter().any(|other| other.id == *id && may_want_repair(other)));
+
+        let requester = self.next_requester(others)?;
+        let keeps_log = requester.status.known()?.keeps_log;
         let own =
             self.candidate(facts, self.settings.member_id, PeerStatus::Known(facts.own.clone()))?;
-        let voters = || facts.members.iter().filter(|row| !row.is_learner);
-        let keeps_up =
-            |id| others.iter().any(|other| other.id == id && other.is_connected && other.lag == 0);
-        let rest =
-            voters().filter(|row| row.id == own.id || (row.id != member && keeps_up(row.id)));
-        let needs_member = !keeps_log && rest.count() <= voters().count() / 2;
-        let objection = needs_member.then_some("it has no quorum without that member");
-        if let Some(reason) = own.objection(Duty::BeCopied).or(objection) {
-            return self.withhold(Withheld::Repair, member, reason);
+        if let Some(reason) = own.objection(Duty::BeCopied) {
+            return self.withhold(Withheld::Repair, requester.id, reason);
         }
+        // A member that does not keep its log gets no entries during its repair.
+        if !keeps_log && !self.has_quorum_without(requester.id, facts, others) {
+            let reason = "it has no quorum without that member";
+            return self.withhold(Withheld::Repair, requester.id, reason);
+        }
+
         let period = self.stable_period();
-        let (count, next) = self.term.repairs.entry(member).or_default();
-        if now < *next {
+        let backoff = self.term.repairs.entry(requester.id).or_default();
+        if now < backoff.until {
             return None;
         }
-        *next = now.saturating_add(period.saturating_mul(1 << *count));
-        *count = REPAIR_DOUBLINGS_MAX.min(*count + 1);
-        Some(Action::Repair(member, keeps_log))
+        backoff.until = now.saturating_add(period.saturating_mul(1 << backoff.doublings));
+        backoff.doublings = REPAIR_DOUBLINGS_MAX.min(backoff.doublings + 1);
+        Some(Action::Repair(requester.id, keeps_log))
+    }
+
+    /// Returns the member that asks for a repair, and whose backoff ends first.
+    fn next_requester<'a>(&self, others: &'a [Candidate]) -> Option<&'a Candidate> {
+        let asks =
+            |other: &&Candidate| other.status.known().is_some_and(|status| status.wants_repair);
+        let backoff_end = |other: &&Candidate| Some(self.term.repairs.get(&other.id)?.until);
+        others.iter().filter(asks).min_by_key(backoff_end)
+    }
+
+    /// Returns whether this leader and the other voters that keep up are a majority without `member`.
+    fn has_quorum_without(&self, member: u64, facts: &Facts, others: &[Candidate]) -> bool {
+        let mut voters = 0;
+        let mut remaining = 0;
+        for voter in facts.members.iter().filter(|row| !row.is_learner) {
+            let keeps_up = others
+                .iter()
+                .any(|other| other.id == voter.id && other.is_connected && other.lag == 0);
+            voters += 1;
+            if voter.id == self.settings.member_id || (voter.id != member && keeps_up) {
+                remaining += 1;
+            }
+        }
+        remaining > voters / 2
     }
 
     fn promote(&mut self, facts: &Facts, learners: &[Candidate], now: Duration) -> Vec<Action> {

@@ -26,15 +26,25 @@ const RESTART_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// Asks the other members if necessary, and returns the result of [`may_exist`].
 pub(crate) async fn exist(server: &Server) -> bool {
-    let (own, cluster) = (server.local.version, || server.cluster.get().membership.version());
-    let versions = if !is_next_to_3_4(own) {
-        Vec::new()
-    } else if is_decided(cluster()) {
-        timeout(RESTART_WAIT_MAX, ask(server)).await.unwrap_or_else(|_| vec![(0, None)])
+    let own = server.local.version;
+    if !is_next_to_3_4(own) {
+        return false;
+    }
+    let cluster = || server.cluster.get().membership.version();
+    let others = if is_decided(cluster()) {
+        let Ok(others) = timeout(RESTART_WAIT_MAX, ask(server)).await else {
+            return silent_member_may_be_older(cluster());
+        };
+        others
     } else {
         ask(server).await
     };
-    may_exist(own, cluster(), &versions)
+    may_exist(own, cluster(), &others)
+}
+
+/// A member that does not respond may be restarting with the version before the cluster's.
+fn silent_member_may_be_older(cluster: Option<Version>) -> bool {
+    cluster.is_some_and(is_next_to_3_4)
 }
 
 /// Returns the versions of the other members. In a new cluster that may have older members, waits for their responses, but at most
@@ -44,20 +54,24 @@ pub(super) async fn ask(server: &Server) -> Vec<(u64, Option<Version>)> {
     let mut changes = server.cluster.changes();
     loop {
         let known = server.cluster.get();
-        let (own, cluster) = (server.local.version, known.membership.version());
-        // Before the first entries are applied, the members are unknown.
-        let is_founded = known.membership.members().len() > 0;
+        let own = server.local.version;
+        let cluster = known.membership.version();
         let versions = peer_status::versions(server).await;
-        let is_complete = is_founded && versions.iter().all(|(_, version)| version.is_some());
-        let is_late = server.raft.status.leader() != NodeId::NONE
-            && Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + WAIT_MAX);
-        if is_complete
-            || is_late
-            || !is_next_to_3_4(own)
-            || is_decided(cluster)
-            || may_exist(own, cluster, &versions)
-        {
+
+        // No further response would change the result.
+        if !is_next_to_3_4(own) || is_decided(cluster) || may_exist(own, cluster, &versions) {
             return versions;
+        }
+        // Before the first entries are applied, the members are unknown.
+        let knows_members = known.membership.members().len() > 0;
+        if knows_members && versions.iter().all(|(_, version)| version.is_some()) {
+            return versions;
+        }
+        if server.raft.status.leader() != NodeId::NONE {
+            let now = Instant::now();
+            if now >= *deadline.get_or_insert(now + WAIT_MAX) {
+                return versions;
+            }
         }
         // Look again when the members or the cluster version change. If the member stops, this future is dropped.
         let _ = timeout(RETRY, changes.changed()).await;
@@ -71,10 +85,13 @@ pub(super) fn may_exist(
     others: &[(u64, Option<Version>)],
 ) -> bool {
     let cluster = cluster.filter(|_| is_decided(cluster));
-    // A member that does not respond may be restarting with the previous version. In a new cluster it may as well run 3.7.
-    let versions =
-        others.iter().filter_map(|(_, version)| version.or(cluster.map(Version::one_below)));
-    is_next_to_3_4(own) && versions.chain(cluster).any(|version| !version.has_v3_cluster_requests())
+    let is_older = |version: Version| !version.has_v3_cluster_requests();
+    let may_be_older = |(_, version): &(u64, Option<Version>)| match version {
+        Some(version) => is_older(*version),
+        // In a new cluster, it may as well run 3.7.
+        None => silent_member_may_be_older(cluster),
+    };
+    is_next_to_3_4(own) && (cluster.is_some_and(is_older) || others.iter().any(may_be_older))
 }
 
 /// The versions of members differ by at most one minor version.
