@@ -10,5 +10,6 @@ mod defrag;
 mod disk_space;
 mod operations;
 mod requests;
+mod seeds;
 mod server;
 mod wal_damage;

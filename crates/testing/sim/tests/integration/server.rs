@@ -4,21 +4,14 @@
 //! always the same). A failure prints the seed and the command that replays it.
 #![allow(clippy::disallowed_methods, reason = "the tests report their duration")]
 
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use sim::server::{self, Mark, Marks, Options, Placement, PlantedBug, Run};
 
-/// Default for `SIM_SEED_BASE`.
-const SEED_BASE: u64 = 1_000_000;
+use crate::seeds;
 
 /// From this number of seeds on, the runs must have reached all coverage marks.
 const SEEDS_FOR_ALL_MARKS: u64 = 400;
-
-fn from_environment(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap())
-}
 
 fn complaint(run: &Run) -> String {
     format!(
@@ -30,57 +23,23 @@ fn complaint(run: &Run) -> String {
 #[test]
 fn cluster_members_keep_invariants_under_faults() {
     let wanted = testenv::count("SIM_SERVER_SEEDS", 10, 40);
-    let base = from_environment("SIM_SEED_BASE").unwrap_or(SEED_BASE);
-    let fixed = wanted - wanted / 2;
-    let regress: Vec<u64> = include_str!("../regress-server-seeds.txt")
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.trim().is_empty())
-        .map(|line| line.trim().parse().unwrap())
-        .collect();
-    let (next, ops, virtual_us, faults) =
-        (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-    let total = wanted + regress.len() as u64;
-    let marks = Mutex::new(Marks::default());
-    let failures = Mutex::new(Vec::new());
+    let seeds = seeds::choose(wanted, include_str!("../regress-server-seeds.txt"));
     let began = Instant::now();
-    std::thread::scope(|scope| {
-        for _ in 0..2 {
-            scope.spawn(|| {
-                loop {
-                    let number = next.fetch_add(1, Ordering::Relaxed);
-                    let seed = if number < fixed {
-                        1 + number
-                    } else if number < wanted {
-                        base + number - fixed
-                    } else if number < total {
-                        regress[usize::try_from(number - wanted).unwrap()]
-                    } else {
-                        return;
-                    };
-                    let run = server::run(seed, Options::default());
-                    ops.fetch_add(run.ops, Ordering::Relaxed);
-                    virtual_us.fetch_add(run.virtual_us, Ordering::Relaxed);
-                    faults.fetch_add(run.faults, Ordering::Relaxed);
-                    marks.lock().unwrap().add(&run.marks);
-                    if run.violation.is_some() {
-                        failures.lock().unwrap().push(complaint(&run));
-                        // One failure is enough, so skip the remaining seeds.
-                        next.store(total, Ordering::Relaxed);
-                    }
-                }
-            });
-        }
+    let runs = seeds::run(&seeds, |seed| {
+        let run = server::run(seed, Options::default());
+        if run.violation.is_some() { Err(complaint(&run)) } else { Ok(run) }
     });
-    let failures = failures.into_inner().unwrap();
-    assert!(failures.is_empty(), "{}", failures.join("\n\n"));
-    let marks = marks.into_inner().unwrap();
+    let total = |count: fn(&Run) -> u64| runs.iter().map(count).sum::<u64>();
     println!(
-        "{total} server seeds run: {} virtual minutes, {} operations, {} faults, in {:.1} s",
-        virtual_us.into_inner() / 60_000_000,
-        ops.into_inner(),
-        faults.into_inner(),
+        "{} server seeds run: {} virtual minutes, {} operations, {} faults, in {:.1} s",
+        runs.len(),
+        total(|run| run.virtual_us) / 60_000_000,
+        total(|run| run.ops),
+        total(|run| run.faults),
         began.elapsed().as_secs_f64()
     );
+    let mut marks = Marks::default();
+    runs.iter().for_each(|run| marks.add(&run.marks));
     for &mark in Mark::ALL {
         println!("{:>10}  {}", marks.count(mark), mark.text());
     }
@@ -143,7 +102,7 @@ fn cluster_makes_progress_while_disks_are_slow_or_hang() {
 #[test]
 fn full_volumes_cost_at_most_their_members_and_service_returns_with_the_space() {
     let mut all = Marks::default();
-    let seeds = from_environment("SIM_VOLUME_SEEDS").unwrap_or(10);
+    let seeds = testenv::count("SIM_VOLUME_SEEDS", 10, 10);
     for (seed, placement) in (1..=seeds).zip(Placement::ALL.into_iter().cycle()) {
         let run = server::run(seed, Options { only_fills: Some(placement), ..Options::default() });
         assert!(run.violation.is_none(), "{placement:?}: {run}\ndrawn: {}", run.drawn);
