@@ -184,7 +184,7 @@ fn raft_log_in_memory_is_compacted_at_size_limit() {
         "not more is forgotten than must"
     );
     // A follower that lacks compacted entries gets a snapshot, which must cover them.
-    assert!(storage.snapshot().unwrap().metadata.index >= storage.first_index().prev());
+    assert!(storage.snapshot().unwrap().metadata.index >= storage.first_in_memory().prev());
 }
 
 /// A leader that was paused may propose to revoke leases that expired on its clock. It must not forward this to a new leader,
@@ -259,4 +259,24 @@ fn leader_is_full_until_its_proposals_are_applied() {
 fn leader_has_room_for_the_waiting_proposals_of_all_members() {
     let limits = Limits::DEFAULT;
     assert!((1..=7).all(|members| limits.waiting_bytes(members) > members * limits.proposed_bytes));
+}
+
+#[test]
+fn derived_limits_fit_into_the_others() {
+    let limits = Limits::DEFAULT;
+    assert!((limits.spare_bytes / 2..limits.spare_bytes).contains(&limits.restart_bytes()));
+    assert!((limits.spare_bytes..limits.needed_bytes / 2).contains(&limits.inflight_bytes()));
+    assert!(
+        limits.applying_bytes >= limits.spare_bytes && limits.proposed_bytes >= limits.spare_bytes
+    );
+}
+
+#[test]
+fn other_messages_are_sent_beside_a_snapshot() {
+    let message = |body| Message { from: NodeId(1), to: NodeId(2), term: Term(1), body };
+    let mut effects = Vec::new();
+    send(vec![message(Body::Snapshot(Box::default())), message(Body::TimeoutNow)], &mut effects);
+    assert!(
+        matches!(&effects[..], [Effect::Send(others), Effect::SendSnapshot(_)] if others.len() == 1)
+    );
 }

@@ -401,3 +401,41 @@ pub(crate) fn restore(
     }
     Ok((tracker.config, tracker.progress))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_broken_invariant_is_reported() {
+        const VOTER: NodeId = NodeId(1);
+        const LEARNER: NodeId = NodeId(2);
+        let check = |change: fn(&mut Configuration, &mut ProgressMap)| {
+            let stored =
+                ConfState { voters: vec![VOTER], learners: vec![LEARNER], ..ConfState::default() };
+            let (mut config, mut progress) =
+                restore(&Tracker::new(1, 1), LogIndex(1), &stored).unwrap();
+            change(&mut config, &mut progress);
+            check_invariants(&config, &progress)
+                .err()
+                .map_or(String::new(), |error| error.to_string())
+        };
+        assert_eq!(check(|_, _| {}), "");
+        assert!(check(|_, progress| progress.clear()).contains("has no progress"));
+        assert!(
+            check(|config, _| config.learners.extend([VOTER])).contains("both voter and learner")
+        );
+        assert!(
+            check(|config, _| config.learners_next.extend([VOTER]))
+                .contains("not an outgoing voter")
+        );
+        assert!(check(|config, _| config.auto_leave = true).contains("not joint"));
+        let unmarked = check(|_, progress| progress.get_mut(&LEARNER).unwrap().is_learner = false);
+        assert!(unmarked.contains("not marked"));
+        let twice = check(|config, _| {
+            config.voters.outgoing.0.insert(LEARNER);
+            config.learners_next.insert(LEARNER);
+        });
+        assert!(twice.contains("is one already"));
+    }
+}

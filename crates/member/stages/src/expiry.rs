@@ -16,7 +16,7 @@ use raft::{LogIndex, Term};
 use crate::Authority;
 use crate::authority::DueLeases;
 
-/// What a leader knows about itself.
+/// The state of the member while it leads.
 #[derive(Debug, Clone, Copy)]
 pub struct Leader {
     /// The term in which it leads.

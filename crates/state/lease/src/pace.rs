@@ -203,6 +203,21 @@ mod tests {
     }
 
     #[test]
+    fn rest_after_a_full_round_is_as_long_as_the_round_up_to_a_limit() {
+        let ids: Vec<_> = (1..).map(LeaseId).take(EXPIRED_PER_ROUND).collect();
+        let (lessor, now) = (Lessor::new(Config::default()), Duration::from_millis(START_MS));
+        for (took_ms, rest_ms) in [(5, 5), (30, 20)] {
+            // It has no unused rate left.
+            let mut pace = Pace { spent_until: now, ..Pace::default() };
+            let round = pace.begin_round(&lessor, &ids, now);
+            let end = now + Duration::from_millis(took_ms);
+            pace.end_round(round, end);
+            assert!(pace.has_backlog());
+            assert_eq!(pace.next_round(0, &[]), Some(end + Duration::from_millis(rest_ms)));
+        }
+    }
+
+    #[test]
     fn round_that_is_not_full_is_followed_by_the_interval() {
         let (mut pace, now) = (Pace::default(), Duration::from_millis(START_MS));
         let round = pace.begin_round(&Lessor::new(Config::default()), &[LeaseId(1)], now);

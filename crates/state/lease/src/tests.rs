@@ -194,6 +194,17 @@ fn lease_revoke_keeps_the_expiry_queue_small() {
     }
     assert!(w.lessor.expiry.len() < 2000, "{} entries", w.lessor.expiry.len());
     assert!(w.lessor.is_empty());
+
+    let mut w = primary();
+    for id in 1..=10_001 {
+        w.grant(id, MAX_TTL, at(0)).unwrap();
+    }
+    w.revoke(1).unwrap();
+    assert_eq!(w.lessor.expiry.len(), 10_001, "one revocation does not rebuild the queue");
+    for id in 2..9_990 {
+        w.revoke(id).unwrap();
+    }
+    assert!(w.lessor.expiry.len() < 2000, "{} entries", w.lessor.expiry.len());
 }
 
 #[test]
@@ -723,4 +734,34 @@ fn lessor_has_a_term_only_while_it_is_the_primary() {
     assert_eq!(w.lessor.primary_term(), None);
     w.lessor.promote(7, Duration::ZERO, at(1));
     assert_eq!(w.lessor.primary_term(), Some(7));
+}
+
+#[test]
+fn lease_gets_no_checkpoint_that_would_not_shorten_it() {
+    let due = |ttl, extension, now| {
+        let mut w = world(with_checkpoints());
+        w.grant(1, ttl, at(0)).unwrap();
+        w.lessor.promote(1, Duration::from_secs(extension), at(0));
+        w.lessor.due_checkpoints(at(now), 1000)
+    };
+    assert_eq!(due(400, 299, 300), [(LeaseId(1), 399)]);
+    assert_eq!(due(400, 300, 300), []);
+    assert_eq!(due(400, 0, 400), [], "a checkpoint of 0 would give it its full time again");
+    assert_eq!(due(300, 1, 300), [], "it is not longer than the interval");
+}
+
+#[test]
+fn lease_tells_its_expiry_and_its_own_keys_from_any_key_on() {
+    let mut w = primary();
+    for id in [1, 2] {
+        w.grant(id, TTL, at(0)).unwrap();
+    }
+    for (id, key) in [(1, b"a"), (1, b"c"), (2, b"d")] {
+        w.lessor.attach(LeaseId(id), key).unwrap();
+    }
+    assert_eq!(w.lessor.first_key_from(LeaseId(1), b"b").as_deref(), Some(&b"c"[..]));
+    assert_eq!(w.lessor.first_key_from(LeaseId(1), b"d"), None);
+    assert!(!w.lessor.is_expired(LeaseId(1), at(9)));
+    assert!(w.lessor.is_expired(LeaseId(1), at(10)));
+    assert_eq!(LeaseId(0xab).to_string(), "00000000000000ab");
 }

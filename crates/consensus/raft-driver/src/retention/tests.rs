@@ -1,5 +1,7 @@
 //! Tests with followers that fall behind, while the leader continues to write and to compact its log after each raft snapshot.
 
+mod replica;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -93,6 +95,10 @@ impl Group {
 
     fn leader(&self) -> &Replica {
         &self.members[&LEADER]
+    }
+
+    fn leader_mut(&mut self) -> &mut Replica {
+        self.members.get_mut(&LEADER).unwrap()
     }
 
     fn first_index(&self) -> LogIndex {
@@ -379,7 +385,7 @@ fn snapshot_of_earlier_term_does_not_start_another_when_it_ends() {
     group.tick(2);
     let new = group.complete_snapshot(3);
     group.take_input(3, Input::Received(old));
-    group.take_input(LEADER, Input::SnapshotSent { to: NodeId(3), is_taken: true });
+    group.take_input(LEADER, Input::SnapshotSent { to: NodeId(3), is_taken: false });
     group.tick(2);
     assert!(group.requested_snapshots.is_empty(), "{:?}", group.requested_snapshots);
     group.write(4 * CATCH_UP);
@@ -694,4 +700,23 @@ fn absent_follower_gets_the_entries_that_the_wal_serves_and_costs_no_memory() {
     serve_after(&mut group, purged);
     group.fall_behind(3);
     group.complete_snapshot(3);
+}
+
+#[test]
+fn log_follows_each_raft_snapshot_and_each_purge_of_the_wal() {
+    let mut group = Group::new();
+    group.leader_mut().set_wal_serves_after(LogIndex::ZERO);
+    group.write(3 * CATCH_UP);
+    for more in 0..3 {
+        (0..more).for_each(|_| group.put(Bytes::from_static(b"entry")));
+        group.write(1);
+        let leader = group.leader();
+        assert_eq!(leader.core.applied_index().0 - CATCH_UP, leader.compactable().0);
+        assert_eq!(leader.core.storage().first_in_memory(), leader.compactable().next());
+    }
+    for purged in [2, 3, 9].map(LogIndex) {
+        group.leader_mut().set_wal_serves_after(purged);
+        group.tick(1);
+        assert_eq!(group.first_index(), purged.next());
+    }
 }

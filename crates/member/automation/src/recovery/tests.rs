@@ -1,4 +1,6 @@
-//! The cases that the model in `testkit` does not reach: simultaneous starts, strangers and rehearsals.
+//! Each rule on both sides of its limit. The model in `testkit` checks how they work together.
+
+mod plans;
 
 use ids::ClusterId;
 
@@ -159,4 +161,65 @@ fn member_with_an_unknown_program_is_reset_only_if_etcd_would_not_bootstrap() {
     };
     assert!(matches!(plan(false), Err(Refusal::UnknownProgram { .. })));
     assert_eq!(plan(true), Ok(Guard::Join));
+}
+
+#[test]
+fn guard_decides_the_first_start() {
+    for has_auto_join in [false, true] {
+        assert_eq!(first_start(None, has_auto_join), FirstStart::AsConfigured);
+        assert_eq!(first_start(Some(Guard::Join), has_auto_join), FirstStart::AutoJoin);
+    }
+    assert_eq!(first_start(Some(Guard::AddByHand), false), FirstStart::AsAdded);
+    assert_eq!(first_start(Some(Guard::AddByHand), true), FirstStart::AutoJoin);
+}
+
+#[test]
+fn starter_asks_former_and_configured_peers_until_its_cluster_is_whole() {
+    let asked = |names: &str, former: &str, configured: &str| {
+        let starter = Starter {
+            cluster_id: 5,
+            revision: 9,
+            peer_urls: &address("a").1,
+            members: &members(names),
+            initial_cluster: &addresses(&members(configured)),
+            recovered: Some(&record(former)),
+        };
+        starter.peers_to_ask().into_iter().map(|(name, _)| name).collect::<String>()
+    };
+    assert_eq!(asked("a", "bc", "axy"), "bcxy");
+    assert_eq!(asked("ad", "bc", "ax"), "dbc");
+    assert_eq!(asked("ad", "b", ""), "d");
+    assert_eq!(asked("ade", "bcfg", "ax"), "de");
+}
+
+#[test]
+fn cluster_at_a_former_peer_is_a_rival_if_it_is_the_old_one_or_may_be_a_recovered_one() {
+    let own = record("bc");
+    let is_rival = |own: &Recovered, names, status: Option<MemberStatus>| {
+        let peers = ["b", "c"].map(|name| peer(name, 4, names, status.clone()));
+        start("a", Some(own), &peers).is_some()
+    };
+    let at = |revision| Some(MemberStatus { applied: Some((1, revision)), ..Default::default() });
+    assert!(!is_rival(&own, "bc", at(REVISION_BUMP - 1)));
+    assert!(is_rival(&own, "bc", at(REVISION_BUMP)));
+    let small = Recovered { first_revision: 9, ..record("xy") };
+    assert!(is_rival(&own, "bc", status(false, Some(small))));
+    let source = Source { cluster_id: Some(4), ..Source::default() };
+    assert!(is_rival(&Recovered { source, ..own.clone() }, "bc", None));
+    assert_eq!(start("a", Some(&own), &[peer("b", 4, "b", None)]), Some((4, false)));
+
+    // The old cluster lists this member under its name, or at its URL.
+    for change in [
+        |member: &mut Member| member.name.push('2'),
+        |member: &mut Member| member.peer_urls.clear(),
+    ] {
+        let mut list = members("abc");
+        change(&mut list[0]);
+        let reply = || Reply::Running { cluster_id: 4, members: list.clone() };
+        let peers = ["b", "c"].map(|name| Peer { reply: reply(), ..peer(name, 4, "", None) });
+        assert_eq!(start("a", Some(&own), &peers), Some((4, false)));
+    }
+    // A former peer counts only at its recorded URL.
+    let moved = Peer { urls: address("elsewhere").1, ..peer("b", 4, "b", None) };
+    assert_eq!(start("a", Some(&own), &[moved]), None);
 }

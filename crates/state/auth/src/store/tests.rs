@@ -589,3 +589,60 @@ fn debug_output_has_no_password_hash() {
     assert_eq!(account, r#"Account { name: b"root", roles: ["root"], .. }"#);
     assert_eq!(format!("{:?}", snapshot.login("root").unwrap()), "Login { revision: 3, .. }");
 }
+
+/// Returns the entries of a role as `TYPE KEY..END`.
+fn entries(world: &World, role: &str) -> Vec<String> {
+    let text = |entry: &Permission| {
+        let [key, end] = [&entry.key, &entry.range_end].map(|key| String::from_utf8_lossy(key));
+        format!("{:?} {key}..{end}", entry.perm_type())
+    };
+    world.store.snapshot().permissions_of(role).iter().map(text).collect()
+}
+
+#[test]
+fn grant_and_revocation_change_only_the_entry_with_their_key_and_end() {
+    let mut world = World::guarded();
+    let ranges = [("b", ""), ("a", "z"), ("d", "z"), ("b", "z"), ("c", "z")];
+    world.user_with("u", &ranges.map(|(key, end)| (Type::Read, key, end)));
+    world.ok(grant("u", Type::Write, "c", "z"));
+    assert_eq!(
+        entries(&world, "u"),
+        ["Read a..z", "Read b..", "Read b..z", "Write c..z", "Read d..z"]
+    );
+    world.ok(revoke_permission("u", "b", "z"));
+    assert_eq!(entries(&world, "u"), ["Read a..z", "Read b..", "Write c..z", "Read d..z"]);
+    assert_eq!(world.apply(grant("u", Type::Read, "e", "e")), Err(Error::InvalidAuthMgmt));
+
+    world.ok(role_add("empty"));
+    assert_eq!(world.store.snapshot().roles_where(|entries| entries.len() == 4), ["u"]);
+}
+
+#[test]
+fn deleted_role_is_taken_from_its_users_so_that_a_new_one_grants_them_nothing() {
+    let mut world = World::guarded();
+    world.user_with("u", &[]);
+    world.ok(role_add("other"));
+    world.ok(grant_role("u", "other"));
+    world.ok(Op::AuthRoleDelete(AuthRoleDeleteRequest { role: "u".to_owned() }));
+    world.ok(role_add("u"));
+    assert_eq!(world.store.snapshot().roles_of("u"), ["other"]);
+}
+
+#[test]
+fn member_without_its_users_keeps_authentication_on() {
+    assert!(Snapshot::closed().is_enabled() && Snapshot::closed().revision() > 0);
+    assert!(!World::new().store.snapshot().is_enabled());
+}
+
+#[test]
+fn states_differ_if_a_password_or_a_permission_does() {
+    let state = |password, key| {
+        let mut world = World::new();
+        world.ok(user_add("v", password));
+        world.user_with("u", &[(Type::Read, key, "")]);
+        Snapshot::clone(world.store.snapshot())
+    };
+    assert_eq!(state("pw", "k"), state("pw", "k"));
+    assert_ne!(state("pw", "k"), state("other", "k"));
+    assert_ne!(state("pw", "k"), state("pw", "other"));
+}
