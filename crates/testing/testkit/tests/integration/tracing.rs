@@ -326,7 +326,7 @@ fn tracing_spans_have_short_keys_of_valid_text() {
 
 /// Without a collector, calls are answered as usual, and the member can stop.
 #[test]
-fn tracing_without_a_collector_does_not_delay_requests() {
+fn member_serves_and_stops_although_its_collector_refuses_connections() {
     common::runtime().block_on(async {
         let address = testenv::reserve_address().unwrap().to_string();
         let member = Traced::ours(&address, &["--distributed-tracing-sampling-rate=1000000"]).await;

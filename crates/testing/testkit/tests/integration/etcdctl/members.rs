@@ -9,23 +9,14 @@ use proto::etcdserverpb as pb;
 use serde_json::Value;
 use testkit::api::Api;
 use testkit::embed;
-use testkit::member::Ports;
 
 use super::*;
+use crate::auto_join::site::Site;
 use crate::common;
 
-/// A member's name and addresses, and its process while it runs.
-struct Node {
-    name: String,
-    ports: Ports,
-    client_url: String,
-    peer_url: String,
-    process: Option<Member>,
-}
-
+/// A site whose members run one binary, with the commands that these tests need.
 struct Cluster {
-    nodes: Vec<Node>,
-    folder: tempfile::TempDir,
+    site: Site,
     program: PathBuf,
     /// More flags for every etcdctl command.
     flags: Vec<&'static str>,
@@ -34,64 +25,40 @@ struct Cluster {
 impl Cluster {
     /// Starts the members `m0` to `m{count - 1}`, and prepares one more.
     fn start(program: &Path, count: usize, flags: &[&str]) -> Self {
-        let node = |index| {
-            let ports = Ports::reserve().unwrap();
-            let [client_url, peer_url] =
-                [ports.client(), ports.peer()].map(|at| Scheme::Http.url(at));
-            let name = format!("m{index}");
-            Node { name, ports, client_url, peer_url, process: None }
-        };
-        let mut cluster = Self {
-            nodes: (0..=count).map(node).collect(),
-            folder: tempfile::tempdir().unwrap(),
-            program: program.to_owned(),
-            flags: vec!["--command-timeout=30s"],
-        };
-        let initial = format!("--initial-cluster={}", cluster.list(0..count));
-        for index in 0..count {
-            cluster.spawn(index, "first", &[&[initial.as_str()], flags].concat());
-        }
-        for member in cluster.nodes.iter().flat_map(|node| &node.process) {
-            member.wait_ready().unwrap();
-        }
-        cluster
-    }
-
-    fn spawn(&mut self, index: usize, directory: &str, flags: &[&str]) {
-        let node = &mut self.nodes[index];
-        let data = self.folder.path().join(format!("{}-{directory}", node.name));
-        let options = Options { name: node.name.clone(), ..Options::new(&self.program, &data) };
-        let options = options.with(&[
-            // The tests choose the leader, so a busy machine must not cause an election.
-            "--election-timeout=3000",
-            "--unsafe-no-fsync",
-            "--bcrypt-cost=4",
-        ]);
-        node.process = Some(Member::spawn_at(&options.with(flags), &node.ports).unwrap());
+        // The tests choose the leader, so a busy machine must not cause an election.
+        let common = ["--election-timeout=3000", "--unsafe-no-fsync", "--bcrypt-cost=4"];
+        let mut site = Site::new(count, &common);
+        (0..count).for_each(|index| site.start_program(index, program, flags, &[]));
+        (0..count).for_each(|index| drop(site.wait_for_voters(index, count)));
+        site.add_machine();
+        Self { site, program: program.to_owned(), flags: vec!["--command-timeout=30s"] }
     }
 
     /// Starts a member that was added, with an empty data directory.
     fn join(&mut self, index: usize, initial_cluster: &str, flags: &[&str]) {
+        if self.site.data(index).exists() {
+            self.site.lose_data(index);
+        }
         let initial = format!("--initial-cluster={initial_cluster}");
         let joining = [initial.as_str(), "--initial-cluster-state=existing"];
-        self.spawn(index, "second", &[&joining, flags].concat());
+        self.site.start_program(index, &self.program, &[&joining, flags].concat(), &[]);
     }
 
     /// Returns members in the form of `--initial-cluster`.
     fn list(&self, indexes: std::ops::Range<usize>) -> String {
-        let entry = |node: &Node| format!("{}={}", node.name, node.peer_url);
-        self.nodes[indexes].iter().map(entry).collect::<Vec<_>>().join(",")
+        let entry = |index| format!("m{index}={}", self.site.peer_url(index));
+        indexes.map(entry).collect::<Vec<_>>().join(",")
     }
 
     /// Returns an etcdctl command with one member as its endpoint.
     fn at(&self, index: usize, line: &str) -> Command {
         let words: Vec<&str> = line.split(' ').chain(self.flags.iter().copied()).collect();
-        etcdctl(&self.nodes[index].client_url, &words)
+        etcdctl(&self.site.client_url(index), &words)
     }
 
     fn id(&self, index: usize) -> String {
         let list = output(self.at(0, "member list"));
-        let url = format!(" {},", self.nodes[index].peer_url);
+        let url = format!(" {},", self.site.peer_url(index));
         let line = list.lines().find(|line| line.contains(&url)).unwrap();
         line.split(',').next().unwrap().to_owned()
     }
@@ -110,23 +77,19 @@ impl Cluster {
 
     /// Waits for a condition. Fails if `m0` exits first.
     fn wait_until(&self, what: &str, holds: impl FnMut() -> bool) {
-        self.nodes[0].process.as_ref().unwrap().process().wait_until(what, holds).unwrap();
+        self.site.wait_until(0, what, holds);
     }
 
     fn make_leader(&self, index: usize) {
-        let running = self.nodes.iter().filter(|node| node.process.is_some());
-        let endpoints = running.map(|node| node.client_url.as_str()).collect::<Vec<_>>().join(",");
-        let id = self.id(index);
+        let line = format!("move-leader {} --cluster", self.id(index));
         self.wait_until("the leader has moved", || {
-            let mut command =
-                etcdctl(&endpoints, &[&["move-leader", &id], &self.flags[..]].concat());
-            command.timed_output().unwrap().status.success()
+            self.at(0, &line).timed_output().unwrap().status.success()
         });
     }
 
     fn add_learner(&self, index: usize) {
-        let Node { name, peer_url, .. } = &self.nodes[index];
-        let add = format!("member add {name} --learner --peer-urls={peer_url}");
+        let add =
+            format!("member add m{index} --learner --peer-urls={}", self.site.peer_url(index));
         self.wait_until("the learner is added", || {
             self.at(0, &add).timed_output().unwrap().status.success()
         });
@@ -173,9 +136,9 @@ fn shrink_goes_from_five_members_to_three_and_to_one_while_a_client_writes() {
     cluster.flags.push("--dial-timeout=3s");
     cluster.add_learner(5);
     cluster.make_leader(3);
-    cluster.nodes[4].process = None;
+    cluster.site.kill(4);
     let stop = AtomicBool::new(false);
-    let url = cluster.nodes[0].client_url.clone();
+    let url = cluster.site.client_url(0);
     let written = std::thread::scope(|scope| {
         let writer = scope.spawn(|| write_until(&url, &stop));
         // The command's only endpoint is among the members that it removes.
@@ -204,7 +167,7 @@ fn shrink_and_replace_change_nothing_while_a_member_that_stays_is_down() {
     let mut cluster = Cluster::start(&ours(), 3, &[]);
     cluster.flags.push("--dial-timeout=2s");
     cluster.make_leader(0);
-    cluster.nodes[1].process = None;
+    cluster.site.kill(1);
     let refused = |line: &str, part: &str| {
         let (code, text) = failure(cluster.at(0, line));
         assert!(code == Some(1) && text.contains(part), "{line}: {code:?} {text}");
@@ -212,12 +175,12 @@ fn shrink_and_replace_change_nothing_while_a_member_that_stays_is_down() {
     refused("member shrink --keep=m0,m1 --dry-run", "(m1) is not healthy");
     refused("member shrink --keep=m0,m1 --timeout=2s", "not finished after 2s");
     refused("member shrink --keep=other", "--keep names none of the members");
-    let (id, url) = (cluster.id(2), &cluster.nodes[2].peer_url);
+    let (id, url) = (cluster.id(2), &cluster.site.peer_url(2));
     refused(&format!("member replace {id} m2 --peer-urls={url}"), "would lose the quorum");
     assert_eq!(cluster.names(), "m0 m1 m2");
 
     // An upgrade that removes no member must not depend on the cluster's health.
-    cluster.nodes[2].process = None;
+    cluster.site.kill(2);
     cluster.wait_until("it has lost the quorum", || {
         output(cluster.at(0, "endpoint status")).contains("etcdserver: no leader")
     });
@@ -233,7 +196,7 @@ fn shrink_and_replace_change_nothing_while_a_member_that_stays_is_down() {
 #[test]
 fn shrink_refuses_endpoints_of_two_clusters() {
     let clusters = [(); 2].map(|()| Cluster::start(&ours(), 1, &[]));
-    let second = format!("member shrink --keep=m0 --endpoints={}", clusters[1].nodes[0].client_url);
+    let second = format!("member shrink --keep=m0 --endpoints={}", clusters[1].site.client_url(0));
     let (_, text) = failure(clusters[0].at(0, &second));
     assert!(text.contains("different clusters"), "{text}");
 }
@@ -248,9 +211,9 @@ fn replace_member(program: &Path, is_interrupted: bool) {
     cluster.make_leader(2);
     let old = cluster.id(2);
     let replace =
-        format!("member replace {old} m2 -w json --peer-urls={}", cluster.nodes[2].peer_url);
+        format!("member replace {old} m2 -w json --peer-urls={}", cluster.site.peer_url(2));
     let wrong = [&replace.split(' ').collect::<Vec<_>>()[..], &["--user=root:wrong"]].concat();
-    let (_, text) = failure(etcdctl(&cluster.nodes[0].client_url, &wrong));
+    let (_, text) = failure(etcdctl(&cluster.site.client_url(0), &wrong));
     assert!(text.contains("authentication failed"), "{text}");
 
     let mut expected = vec!["remove m2", "add m2", "start"];
@@ -261,7 +224,7 @@ fn replace_member(program: &Path, is_interrupted: bool) {
     let mut first = events(&output(cluster.at(0, &format!("{replace} --no-wait"))));
     first.retain(|event| !event.starts_with("move-leader"));
     assert_eq!(first, expected);
-    cluster.nodes[2].process = None;
+    cluster.site.kill(2);
 
     let mut second = Running::of(cluster.at(0, &replace));
     let mut lines = testenv::lines(second.0.stdout.take().unwrap()).map(Result::unwrap);
@@ -317,11 +280,11 @@ fn commands_take_names_and_a_repeated_replace_keeps_the_new_member() {
     assert!(moved.trim_end().ends_with(&cluster.id(0)), "{moved}");
     let (code, text) = failure(cluster.at(0, "member remove m9"));
     assert!(code == Some(128) && text.contains("no member is named \"m9\""), "{text}");
-    let url = cluster.nodes[2].peer_url.clone();
+    let url = cluster.site.peer_url(2);
     let updated = output(cluster.at(0, &format!("member update m2 --peer-urls={url}")));
     assert!(updated.contains(&cluster.id(2)), "{updated}");
 
-    cluster.nodes[2].process = None;
+    cluster.site.kill(2);
     let replace = format!("member replace m2 m2 --peer-urls={url} -w json --no-wait");
     assert!(failure(cluster.at(0, &replace)).1.contains("add --yes"));
     let confirmed = format!("{replace} --yes");
@@ -332,7 +295,7 @@ fn commands_take_names_and_a_repeated_replace_keeps_the_new_member() {
     cluster.wait_until("the learner has started", || cluster.names() == "m0 m1 m2?");
     assert_eq!(events(&output(cluster.at(0, &confirmed))), ["promote m2", "done"]);
     assert_eq!(events(&output(cluster.at(0, &confirmed))), ["done"]);
-    cluster.nodes[2].process = None;
+    cluster.site.kill(2);
     assert!(failure(cluster.at(0, &replace)).1.contains(&new));
     assert!(output(cluster.at(0, "member remove m2")).contains(&new));
 }
@@ -351,7 +314,7 @@ fn hashes_are_equal_during_writes_and_after_a_compaction_but_not_with_a_member_d
             assert!(output(cluster.at(0, compare)).contains("All 3 members have the same hash"));
         };
         let stop = AtomicBool::new(false);
-        let url = &cluster.nodes[0].client_url;
+        let url = &cluster.site.client_url(0);
         std::thread::scope(|scope| {
             scope.spawn(|| write_until(url, &stop));
             for _ in 0..10 {
@@ -361,7 +324,7 @@ fn hashes_are_equal_during_writes_and_after_a_compaction_but_not_with_a_member_d
         });
         compact_and_compare();
 
-        cluster.nodes[2].process = None;
+        cluster.site.kill(2);
         cluster.flags = vec!["--command-timeout=2s"];
         assert_eq!(failure(cluster.at(0, compare)).0, Some(1), "{program:?}");
     }
@@ -371,7 +334,7 @@ fn hashes_are_equal_during_writes_and_after_a_compaction_but_not_with_a_member_d
 fn hash_comparison_fails_for_other_data_missing_writes_and_a_repeated_member() {
     let clusters = [(); 2].map(|()| Cluster::start(&ours(), 1, &[]));
     let compare_with = |index: usize, timeout: &str| {
-        let endpoints = [0, index].map(|index| clusters[index].nodes[0].client_url.as_str());
+        let endpoints = [0, index].map(|index| clusters[index].site.client_url(0));
         let arguments = ["endpoint", "hashkv", "--compare", "--command-timeout", timeout];
         failure(etcdctl(&endpoints.join(","), &arguments)).0
     };
