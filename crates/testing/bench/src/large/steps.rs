@@ -142,7 +142,7 @@ impl<'a> Run<'a> {
 
     /// Gives the members their usual flags, and the limit of their page cache.
     async fn restart_all(&mut self) -> Result<()> {
-        for index in 0..self.cluster.nodes().len() {
+        for index in 0..self.founders().len() {
             if index != self.leader {
                 self.start_again(index, &[], false).await?;
                 self.cluster.wait_healthy(STEP_TIMEOUT).await?;
@@ -244,6 +244,11 @@ impl<'a> Run<'a> {
             .add("peak anonymous memory of a member", format!("{:.0} MiB", self.memory.peak_mib()));
     }
 
+    /// Returns the members without the learners that have been added and removed.
+    fn founders(&self) -> &[Node] {
+        &self.cluster.nodes()[..self.arguments.members.into()]
+    }
+
     fn node(&self) -> &Node {
         &self.cluster.nodes()[self.leader]
     }
@@ -308,8 +313,8 @@ impl<'a> Run<'a> {
     async fn open_watches(&mut self) -> Result<()> {
         self.watches.clear();
         let create = frame_watch(Dataset::new("watched", 1, 1).watch());
-        for node in self.cluster.nodes().iter().cycle().take(self.arguments.connections) {
-            let connection = connect(node).await?;
+        for index in (0..self.founders().len()).cycle().take(self.arguments.connections) {
+            let connection = connect(&self.founders()[index]).await?;
             let mut stream =
                 connection.stream(&connection.method(grpc::WATCH), create.clone()).await?;
             stream.1.next().await?.context("a watch stream has ended")?;

@@ -20,7 +20,7 @@ const TRANSFER_MESSAGE: &str = "sending database snapshot";
 
 impl Run<'_> {
     pub(super) async fn rolling_restart(&mut self) -> Result<()> {
-        let count = self.cluster.nodes().len();
+        let count = self.founders().len();
         if count < 3 {
             return Ok(());
         }
@@ -37,7 +37,7 @@ impl Run<'_> {
 
     /// Restarts a member, while the next one gets the puts.
     async fn restart_under_load(&mut self, index: usize, turn: usize) -> Result<()> {
-        let other = (index + 1) % self.cluster.nodes().len();
+        let other = (index + 1) % self.founders().len();
         let connection = connect(&self.cluster.nodes()[other]).await?;
         let calls = self.start_calls_at(other, grpc::PUT, self.arguments.rate).await;
         let stopped = Instant::now();
@@ -74,7 +74,7 @@ impl Run<'_> {
     }
 
     fn transfers(&self) -> Result<usize> {
-        let members = 0..self.cluster.nodes().len();
+        let members = 0..self.founders().len();
         members.map(|index| self.cluster.logged(index, TRANSFER_MESSAGE)).sum()
     }
 }
