@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 const LAG_MAX: Duration = Duration::from_millis(250);
 
 /// Both servers log this when they start a transfer.
-const TRANSFER_MESSAGE: &str = "sending database snapshot";
+pub(crate) const TRANSFER_MESSAGE: &str = "sending database snapshot";
 
 /// Stops the follower, and writes the entries that it misses.
 pub(super) async fn fall_behind(

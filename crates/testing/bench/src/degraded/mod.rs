@@ -10,7 +10,7 @@
 
 mod balancer;
 mod blame;
-mod catch_up;
+pub(crate) mod catch_up;
 mod client;
 mod conditions;
 mod figures;

@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::super::{POLL_INTERVAL, STEP_TIMEOUT, revision};
 use super::{Run, connect};
+use crate::degraded::catch_up::TRANSFER_MESSAGE;
 use crate::grpc;
 use crate::process::PeakMemory;
 use crate::report::duration;
@@ -14,9 +15,6 @@ use crate::steady_puts::{longest_pause, p99};
 
 /// A member stays down for this many times `--seconds`: by default for a minute, as for a reboot.
 const DOWNTIME_FACTOR: u32 = 6;
-
-/// Both servers log this when they start a transfer.
-const TRANSFER_MESSAGE: &str = "sending database snapshot";
 
 impl Run<'_> {
     pub(super) async fn rolling_restart(&mut self) -> Result<()> {
