@@ -3,7 +3,6 @@
 import json
 import signal
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
@@ -63,8 +62,8 @@ class Cluster:
         member = self._members.pop(index)
         self._launcher.stop(member.process, number)
         self._wait_healthy()
-        process = self._launcher.start_server(member.process.name, cast(Command, member.process.popen.args))
-        self._members.insert(index, replace(member, process=process))
+        member.process = self._launcher.start_server(member.process.name, cast(Command, member.process.popen.args))
+        self._members.insert(index, member)
         self._wait_healthy()
 
     def _wait_healthy(self) -> None:

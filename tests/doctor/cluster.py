@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from launcher import Launcher
+from launcher import Launcher, Member, initial_cluster
 
 SETUPS = ["plain", "secure", "balancer", "http-port", "learner", "mixed"]
 HOSTS = {"a": "10.9.0.11", "b": "10.9.0.12", "c": "10.9.0.13", "d": "10.9.0.14"}
@@ -54,23 +54,18 @@ def encode(text):
     return base64.b64encode(text.encode()).decode()
 
 
-class Member:
+class Machine(Member):
+    """A member with its own network namespace and volume."""
+
     def __init__(self, cluster, name):
-        self.name, self.host, self.process, self.environment = name, HOSTS[name], None, {}
+        self.host, self.volume, self.environment = HOSTS[name], Path(name).absolute(), {}
+        url, peer_url = (f"{cluster.scheme}://{self.host}:{port}" for port in (2379, 2380))
+        super().__init__(name=name, data=self.volume / "data", url=url, peer_url=peer_url)
         self.is_etcd = name == "c" and cluster.setup in ("mixed", "http-port")
         self.binary = (cluster.real if self.is_etcd else cluster.ours) / "etcd"
-        self.url, self.peer_url = (f"{cluster.scheme}://{self.host}:{port}" for port in (2379, 2380))
-        self.volume = Path(name).absolute()
-        self.data, self.config, self.runtime = self.volume / "data", Path(f"{name}.yaml"), Path(f"{name}-runtime.yaml")
+        self.config, self.runtime = Path(f"{name}.yaml"), Path(f"{name}-runtime.yaml")
         self.pki = Path("pki/members", name).absolute()
         self.settings = {
-            "name": name,
-            "data-dir": str(self.data),
-            "listen-client-urls": self.url,
-            "advertise-client-urls": self.url,
-            "listen-peer-urls": self.peer_url,
-            "initial-advertise-peer-urls": self.peer_url,
-            "initial-cluster": cluster.initial_cluster("abc"),
             "heartbeat-interval": 300,
             "election-timeout": 1500,
             "bcrypt-cost": 4,
@@ -127,8 +122,10 @@ class Cluster:
         self.flags, self.variables = [], {}
         for command in ("link set lo up", "link add name lan type bridge", f"address add {OPERATOR}/24 dev lan", "link set lan up"):
             run("ip", *command.split())
-        self.a, self.b, self.c, self.d = (Member(self, name) for name in HOSTS)
+        self.a, self.b, self.c, self.d = (Machine(self, name) for name in HOSTS)
         self.members = [self.a, self.b, self.c]
+        for member in (*self.members, self.d):
+            member.settings = member.required_settings(self.members) | member.settings
         self.endpoints = ",".join(member.url for member in self.members) if setup == "plain" else self.a.url
         if setup == "secure":
             run(ours / "etcdutl", "pki", "init", "pki", "--initial-cluster", self.initial_cluster("abcd"))
@@ -152,7 +149,7 @@ class Cluster:
             threading.Thread(target=self.balance, args=[socket.create_server((OPERATOR, 2379))], daemon=True).start()
 
     def initial_cluster(self, names):
-        return ",".join(f"{name}={self.scheme}://{HOSTS[name]}:2380" for name in names)
+        return initial_cluster([getattr(self, name) for name in names])
 
     def ctl(self, *arguments, at=None, **options):
         command = [self.ours / "etcdctl", "--endpoints", (at or self.a).url, *self.flags, *arguments]
@@ -183,8 +180,7 @@ class Cluster:
     def add_learner(self, member):
         eventually(lambda: self.ctl("member", "add", member.name, "--learner", "--peer-urls", member.peer_url))
         self.members = [*(other for other in self.members if other is not member), member]
-        names = [other.name for other in self.members]
-        member.settings |= {"initial-cluster": self.initial_cluster(names), "initial-cluster-state": "existing"}
+        member.settings |= {"initial-cluster": initial_cluster(self.members), "initial-cluster-state": "existing"}
         member.start()
 
     def gateway(self):

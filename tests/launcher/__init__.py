@@ -23,7 +23,7 @@ import tempfile
 import time
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType, TracebackType
 from typing import Self, TypeVar
@@ -80,13 +80,43 @@ class Process:
             raise Failure(f"{self.name} has exited with status {status}")
 
 
-@dataclass(frozen=True)
+@dataclass(kw_only=True)
 class Member:
-    """A member that `Launcher.start_cluster` has started. `address` is the `host:port` of its client URL."""
+    """A member's name, data directory and URLs. They stay the same when its process is replaced."""
 
-    process: Process
-    address: str
+    name: str
+    data: Path
     url: str
+    peer_url: str
+    # Its latest process, from the first start on.
+    process: Process = field(init=False, repr=False, compare=False)
+
+    @property
+    def address(self) -> str:
+        """The `host:port` of its client URL."""
+        return self.url.split("://")[1]
+
+    def identity(self, cluster: Sequence["Member"]) -> dict[str, str]:
+        """Returns the settings that `etcd` and `etcdutl snapshot restore` have in common."""
+        return {
+            "name": self.name,
+            "data-dir": str(self.data),
+            "initial-advertise-peer-urls": self.peer_url,
+            "initial-cluster": initial_cluster(cluster),
+        }
+
+    def required_settings(self, cluster: Sequence["Member"]) -> dict[str, str]:
+        """Returns the settings with which it starts as a member of `cluster`."""
+        urls = {"listen-client-urls": self.url, "advertise-client-urls": self.url, "listen-peer-urls": self.peer_url}
+        return self.identity(cluster) | urls
+
+
+def initial_cluster(members: Sequence[Member]) -> str:
+    return ",".join(f"{member.name}={member.peer_url}" for member in members)
+
+
+def as_flags(settings: Mapping[str, str]) -> list[str]:
+    return [f"--{name}={value}" for name, value in settings.items()]
 
 
 class Launcher:
@@ -169,27 +199,23 @@ class Launcher:
         self._children.append(popen)
         return Process(name, popen, Path(log.name), allowed_exits)
 
+    def reserve_member(self, name: str, scheme: str = "http") -> Member:
+        """Returns a member with reserved ports and an empty data directory. `scheme` is that of the client URL."""
+        url = f"{scheme}://{self.reserve_address()}"
+        return Member(name=name, data=Path(tempfile.mkdtemp(dir=self.folder)), url=url, peer_url=f"http://{self.reserve_address()}")
+
+    def start_member(self, member: Member, etcd: Command, cluster: Sequence[Member], flags: Sequence[str] = ()) -> None:
+        """Starts a member, and does not wait for it. `etcd` is the program, after any wrapper. Later flags replace earlier ones."""
+        # A single member keeps the default, which also sets its minimum lease TTL.
+        timeout = [f"--election-timeout={ELECTION_TIMEOUT_MS}"] if len(cluster) > 1 else []
+        command = [*etcd, *as_flags(member.required_settings(cluster)), *timeout, *flags]
+        member.process = self.start_server(f"{member.name} at {member.address}", command)
+
     def start_cluster(self, etcd: str | Path, names: Sequence[str], flags: Sequence[str] = (), *, scheme: str = "http") -> list[Member]:
-        """Starts a new cluster on reserved ports, and does not wait for it. `scheme` is that of the client URLs."""
-        peer_urls = {name: f"http://{self.reserve_address()}" for name in names}
-        members = []
-        for name, peer_url in peer_urls.items():
-            address = self.reserve_address()
-            url = f"{scheme}://{address}"
-            command = [
-                etcd,
-                f"--name={name}",
-                f"--data-dir={tempfile.mkdtemp(dir=self.folder)}",
-                f"--listen-client-urls={url}",
-                f"--advertise-client-urls={url}",
-                f"--listen-peer-urls={peer_url}",
-                f"--initial-advertise-peer-urls={peer_url}",
-                f"--initial-cluster={','.join(map('='.join, peer_urls.items()))}",
-                # A single member keeps the default, which also sets its minimum lease TTL.
-                *([f"--election-timeout={ELECTION_TIMEOUT_MS}"] if len(names) > 1 else []),
-                *flags,
-            ]
-            members.append(Member(self.start_server(f"{name} at {address}", command), address, url))
+        """Starts a new cluster on reserved ports, and does not wait for it."""
+        members = [self.reserve_member(name, scheme) for name in names]
+        for member in members:
+            self.start_member(member, [etcd], members, flags)
         return members
 
     def run(

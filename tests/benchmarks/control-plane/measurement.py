@@ -13,7 +13,7 @@ from pathlib import Path
 from control_plane import ControlPlane
 from host import Host
 from launcher import Process
-from members import Member
+from members import StaticPod
 from metrics import Metrics
 
 MIB = 2**20
@@ -60,7 +60,7 @@ class Sample:
 @dataclass(frozen=True)
 class Meter:
     host: Host
-    members: list[Member]
+    members: list[StaticPod]
     plane: ControlPlane
     load: Process
 
@@ -165,7 +165,7 @@ def used_resources(process: Process) -> Figures:
     }
 
 
-def held_resources(member: Member) -> Figures:
+def held_resources(member: StaticPod) -> Figures:
     status = proc_numbers(member.process, "status")
     return {
         "anonymous_MiB": status["RssAnon"] / 1024,
@@ -176,7 +176,7 @@ def held_resources(member: Member) -> Figures:
     }
 
 
-def stored_objects(member: Member) -> dict[str, Figures]:
+def stored_objects(member: StaticPod) -> dict[str, Figures]:
     """Reads all objects, so it must not run before the last sample."""
     sizes: defaultdict[str, list[int]] = defaultdict(list)
     start, end = (base64.b64encode(key).decode() for key in (b"/registry/", b"/registry0"))

@@ -2,36 +2,34 @@
 
 import json
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from host import ADDRESSES, Host, fetch
+from launcher import Member, as_flags
 from metrics import Metrics
 
 # The intervals of the kubelet's probes, and of Prometheus' scrapes.
 PROBE_SECONDS = {"readyz": 1, "livez": 10, "metrics": 30}
 
 
-class Member:
-    def __init__(self, host: Host, binary: Path, number: int) -> None:
-        """Starts member 1, 2 or 3, and does not wait for it."""
-        self.address = f"{ADDRESSES[number - 1]}:2379"
-        self.url = f"https://{self.address}"
-        self.data = host.launcher.folder / f"m{number}"
+class StaticPod(Member):
+    def __init__(self, host: Host, number: int) -> None:
+        """Member 1, 2 or 3."""
+        name, address = f"m{number}", ADDRESSES[number - 1]
+        super().__init__(name=name, data=host.launcher.folder / name, url=f"https://{address}:2379", peer_url=f"https://{address}:2380")
         self._host = host
-        self._metrics_url = f"http://127.0.0.{number}:2381"
+        self._loopback = f"127.0.0.{number}"
+        self._metrics_url = f"http://{self._loopback}:2381"
         self._tls = host.client_tls(ca="etcd-ca", name="client")
-        peer_urls = {f"m{index}": f"https://{address}:2380" for index, address in enumerate(ADDRESSES, 1)}
-        name = f"m{number}"
+
+    def start(self, binary: Path, cluster: Sequence[Member]) -> None:
+        """Does not wait for it."""
+        host = self._host
         flags = [
-            f"--name={name}",
-            f"--data-dir={self.data}",
-            f"--advertise-client-urls={self.url}",
-            f"--listen-client-urls=https://127.0.0.{number}:2379,{self.url}",
+            *as_flags(self.required_settings(cluster) | {"listen-client-urls": f"https://{self._loopback}:2379,{self.url}"}),
             f"--listen-metrics-urls={self._metrics_url}",
-            f"--listen-peer-urls={peer_urls[name]}",
-            f"--initial-advertise-peer-urls={peer_urls[name]}",
-            f"--initial-cluster={','.join(map('='.join, peer_urls.items()))}",
             f"--cert-file={host.pki}/server.crt",
             f"--key-file={host.pki}/server.key",
             f"--trusted-ca-file={host.pki}/etcd-ca.crt",
@@ -44,7 +42,7 @@ class Member:
             *renamed_flags(host.launcher.run([binary, "--version"])),
         ]
         env = {key: value for key, value in os.environ.items() if key.startswith("ETCD_")}
-        self.process = host.start(name, [binary, *flags], env)
+        self.process = host.start(self.name, [binary, *flags], env)
 
     def wait_and_probe(self) -> None:
         """Waits until the member is ready, and probes it from then on."""
@@ -74,9 +72,11 @@ def renamed_flags(version_output: str) -> list[str]:
     return ["--feature-gates=InitialCorruptCheck=true", "--watch-progress-notify-interval=5s"]
 
 
-def start_members(host: Host, binary: Path) -> list[Member]:
+def start_members(host: Host, binary: Path) -> list[StaticPod]:
     """Returns a ready cluster. The last member is the leader in each run."""
-    members = [Member(host, binary, number) for number in (1, 2, 3)]
+    members = [StaticPod(host, number) for number in (1, 2, 3)]
+    for member in members:
+        member.start(binary, members)
     for member in members:
         member.wait_and_probe()
     by_id = {member.call("maintenance/status")["header"]["member_id"]: member for member in members}

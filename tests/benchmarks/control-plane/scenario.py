@@ -20,7 +20,7 @@ from control_plane import API_URL, ControlPlane
 from host import Host
 from launcher import Launcher, Process
 from measurement import Meter, Run, stored_objects
-from members import Member, start_members
+from members import StaticPod, start_members
 
 COUNTS = {"nodes": 100, "applications": 100, "rolls": 10}
 IDLE_SECONDS = 30
@@ -63,7 +63,7 @@ def wait_for_stage(launcher: Launcher, load: Process, stage: str) -> None:
     print(*(line for line in load.output().splitlines() if line.startswith(prefix)), file=sys.stderr)
 
 
-def apply_load(launcher: Launcher, load: Process, members: list[Member]) -> None:
+def apply_load(launcher: Launcher, load: Process, members: list[StaticPod]) -> None:
     load.popen.send_signal(signal.SIGUSR1)
     wait_for_stage(launcher, load, "install")
     # The API server's own compaction has an interval of five minutes, which is longer than the run.

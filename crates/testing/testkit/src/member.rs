@@ -251,23 +251,74 @@ impl Member {
     }
 }
 
+/// The names, data directories and addresses of a cluster's members. They stay the same when a member restarts.
+#[derive(Debug)]
+pub struct Layout {
+    folder: PathBuf,
+    host: Ipv4Addr,
+    members: Vec<(String, Ports)>,
+    /// The first members are in `--initial-cluster`.
+    initial_count: usize,
+}
+
+impl Layout {
+    /// Reserves ports on a loopback address for the members of `--initial-cluster`. Their data directories are below `folder`.
+    pub fn new(
+        folder: &Path,
+        host: Ipv4Addr,
+        names: impl IntoIterator<Item = String>,
+    ) -> Result<Self> {
+        std::fs::create_dir_all(folder).context("make the cluster's folder")?;
+        let mut layout =
+            Self { folder: folder.to_owned(), host, members: Vec::new(), initial_count: 0 };
+        for name in names {
+            layout.add(name)?;
+        }
+        layout.initial_count = layout.members.len();
+        Ok(layout)
+    }
+
+    /// Reserves ports for a member that is not in `--initial-cluster`. It gets the next index.
+    pub fn add(&mut self, name: String) -> Result<()> {
+        self.members.push((name, Ports::reserve_on(self.host)?));
+        Ok(())
+    }
+
+    /// The addresses of a member.
+    pub fn ports(&self, index: usize) -> &Ports {
+        &self.members[index].1
+    }
+
+    /// The data directory of a member.
+    pub fn data_dir(&self, index: usize) -> PathBuf {
+        self.folder.join(&self.members[index].0)
+    }
+
+    /// Returns the settings of a member, for [`Member::spawn_at`]. The flags of `common` may replace `--initial-cluster`.
+    pub fn options(&self, index: usize, common: &Options) -> Options {
+        let initial = self.members[..self.initial_count].iter();
+        let entries: Vec<String> = initial
+            .map(|(name, ports)| format!("{name}={}", common.peer_scheme.url(ports.peer())))
+            .collect();
+        let mut options = common.clone();
+        options.name.clone_from(&self.members[index].0);
+        options.data_dir = self.data_dir(index);
+        options.flags.insert(0, format!("--initial-cluster={}", entries.join(",")));
+        options
+    }
+}
+
 /// Starts the members of a new cluster, and waits until all are ready. They are named `m1` and so on, and each has its
 /// own folder below `options.data_dir`. With a `count` of 1 this is [`Member::start`].
 pub fn start_cluster(options: &Options, count: usize) -> Result<Vec<Member>> {
     if count == 1 {
         return Ok(vec![Member::start(options)?]);
     }
-    std::fs::create_dir_all(&options.data_dir).context("make the cluster's folder")?;
-    let ports = (0..count).map(|_| Ports::reserve()).collect::<Result<Vec<_>>>()?;
-    let named = || (1..).map(|number| format!("m{number}")).zip(&ports);
-    let entries =
-        named().map(|(name, ports)| format!("{name}={}", options.peer_scheme.url(ports.peer())));
-    let cluster = format!("--initial-cluster={}", entries.collect::<Vec<_>>().join(","));
+    let names = (1..=count).map(|number| format!("m{number}"));
+    let layout = Layout::new(&options.data_dir, Ipv4Addr::LOCALHOST, names)?;
     let mut members = Vec::new();
-    for (name, ports) in named() {
-        let data_dir = options.data_dir.join(&name);
-        let options = Options { name, data_dir, ..options.clone() }.with(&[&cluster]);
-        members.push(Member::spawn_at(&options, ports)?);
+    for index in 0..count {
+        members.push(Member::spawn_at(&layout.options(index, options), layout.ports(index))?);
     }
     members.iter().try_for_each(Member::wait_ready)?;
     Ok(members)

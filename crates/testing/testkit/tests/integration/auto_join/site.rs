@@ -8,7 +8,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 use testenv::{CommandExt as _, Process, Reservation};
-use testkit::member::{Member, Options, Ports, Scheme};
+use testkit::member::{Layout, Member, Options, Scheme};
 use testkit::programs::{self, Programs};
 
 /// The loopback address of the members. Outgoing connections and other tests do not take ports from it.
@@ -17,8 +17,7 @@ const HOST: Ipv4Addr = Ipv4Addr::new(127, 0, 27, 1);
 /// The machines of one cluster. Their members are named `m0` and so on.
 pub(crate) struct Site {
     machines: Vec<Machine>,
-    /// The first machines are in `--initial-cluster`.
-    listed: usize,
+    layout: Layout,
     scheme: Scheme,
     /// Flags of all members.
     flags: Vec<String>,
@@ -29,26 +28,29 @@ pub(crate) struct Site {
 }
 
 struct Machine {
-    ports: Ports,
     metrics: Reservation,
     member: Option<Member>,
 }
 
+impl Machine {
+    fn new() -> Self {
+        Self { metrics: Reservation::on(HOST).unwrap(), member: None }
+    }
+}
+
 impl Site {
     pub(crate) fn new(listed: usize, flags: &[&str]) -> Self {
-        let mut site = Self {
-            machines: Vec::new(),
-            listed,
+        let dir = tempfile::tempdir().unwrap();
+        let names = (0..listed).map(|member| format!("m{member}"));
+        Self {
+            machines: (0..listed).map(|_| Machine::new()).collect(),
+            layout: Layout::new(dir.path(), HOST, names).unwrap(),
             scheme: Scheme::Http,
             flags: flags.iter().map(|&flag| flag.to_owned()).collect(),
             ctl_flags: Vec::new(),
             ours: programs::ours().unwrap(),
-            dir: tempfile::tempdir().unwrap(),
-        };
-        for _ in 0..listed {
-            site.add_machine();
+            dir,
         }
-        site
     }
 
     /// Starts all members, and waits until they are voters.
@@ -61,8 +63,8 @@ impl Site {
 
     /// Adds a machine, and returns its number.
     pub(crate) fn add_machine(&mut self) -> usize {
-        let (ports, metrics) = (Ports::reserve_on(HOST).unwrap(), Reservation::on(HOST).unwrap());
-        self.machines.push(Machine { ports, metrics, member: None });
+        self.layout.add(format!("m{}", self.machines.len())).unwrap();
+        self.machines.push(Machine::new());
         self.machines.len() - 1
     }
 
@@ -95,19 +97,19 @@ impl Site {
     }
 
     pub(crate) fn data(&self, member: usize) -> PathBuf {
-        self.path(&format!("m{member}"))
+        self.layout.data_dir(member)
     }
 
     pub(crate) fn peer_url(&self, member: usize) -> String {
-        self.scheme.url(self.machines[member].ports.peer())
+        self.scheme.url(self.layout.ports(member).peer())
     }
 
     pub(crate) fn peer_address(&self, member: usize) -> SocketAddr {
-        self.machines[member].ports.peer()
+        self.layout.ports(member).peer()
     }
 
     pub(crate) fn client_url(&self, member: usize) -> String {
-        self.scheme.url(self.machines[member].ports.client())
+        self.scheme.url(self.layout.ports(member).client())
     }
 
     pub(crate) fn start(&mut self, member: usize, flags: &[&str]) {
@@ -122,13 +124,10 @@ impl Site {
         flags: &[&str],
         variables: &[(&str, &str)],
     ) {
-        let listed = (0..self.listed).map(|member| format!("m{member}={}", self.peer_url(member)));
-        let mut options = Options::new(program, &self.data(member));
-        options.name = format!("m{member}");
+        let mut options = Options::new(program, self.dir.path());
         (options.client_scheme, options.peer_scheme) = (self.scheme, self.scheme);
         options.flags = vec![
             format!("--listen-metrics-urls=http://{}", self.machines[member].metrics.address()),
-            format!("--initial-cluster={}", listed.collect::<Vec<_>>().join(",")),
             "--heartbeat-interval=50".to_owned(),
             // Long enough that a busy machine causes no election. A start does not wait for it.
             "--election-timeout=2000".to_owned(),
@@ -137,11 +136,11 @@ impl Site {
         let path = [("PATH", self.ours.etcd.parent().unwrap().to_str().unwrap())];
         let variables = path.iter().chain(variables);
         options.environment = variables.map(|&(name, value)| (name.into(), value.into())).collect();
+        let options = self.layout.options(member, &options.with(flags));
         let _ = fs::remove_file(options.log_path());
-        let options = options.with(flags);
         self.write_unit(member, &options);
-        let machine = &mut self.machines[member];
-        machine.member = Some(Member::spawn_at(&options, &machine.ports).unwrap());
+        let started = Member::spawn_at(&options, self.layout.ports(member)).unwrap();
+        self.machines[member].member = Some(started);
     }
 
     /// Records the settings of a start, for [`Self::utl_on`].
