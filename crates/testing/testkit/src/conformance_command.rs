@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use testkit::conformance::{self, Options, Package, Reasons, Suite, Verdict};
+use testkit::conformance::{self, Options, Package, Reasons, Server, Suite, Verdict};
 use testkit::programs::Programs;
 
 /// Arguments of `testkit conformance`.
@@ -35,6 +35,9 @@ pub(crate) struct Arguments {
     /// A server to test instead of ours. A Go etcd shows which failures are not ours.
     #[arg(long)]
     etcd: Option<PathBuf>,
+    /// Repeats a test that fails, in turns with etcd, and accepts the failure unless ours are clearly more frequent.
+    #[arg(long)]
+    beside_etcd: bool,
     /// Directory with an etcdctl and an etcdutl to test too, in place of the suite's own.
     #[arg(long)]
     tools: Option<PathBuf>,
@@ -66,9 +69,12 @@ pub(crate) fn run(arguments: &Arguments, subject: &Programs) -> Result<()> {
     let canonical =
         |path: &PathBuf| path.canonicalize().with_context(|| format!("find {}", path.display()));
     let options = Options {
-        etcd: canonical(arguments.etcd.as_ref().unwrap_or(&subject.etcd))?,
+        subject: Server {
+            etcd: canonical(arguments.etcd.as_ref().unwrap_or(&subject.etcd))?,
+            is_emulating: arguments.etcd.is_none(),
+        },
+        is_beside_etcd: arguments.beside_etcd,
         tools: arguments.tools.as_ref().map(canonical).transpose()?,
-        is_emulating: arguments.etcd.is_none(),
         packages,
         filter: arguments.filter.clone(),
         one_in: arguments.one_in,
@@ -82,6 +88,7 @@ pub(crate) fn run(arguments: &Arguments, subject: &Programs) -> Result<()> {
             Verdict::Passed => "pass",
             Verdict::Skipped => "skip",
             Verdict::Failed => "FAIL",
+            Verdict::NoWorseThanEtcd => "no worse than etcd",
         };
         println!(
             "{verdict} {} {package} {} {:.1} s {}",

@@ -16,7 +16,10 @@
 //!
 //! A test that fails needs a line in the file of reasons, and a line there needs a test that does not pass. Otherwise
 //! the run fails. For tests that skip themselves, the report shows the reason that the test prints.
+//!
+//! Tests with deadlines also measure the machine. For those, `control` compares a failure with etcd's results in the same run.
 
+mod control;
 mod outcome;
 mod reasons;
 mod report;
@@ -26,5 +29,5 @@ mod suite;
 pub use outcome::{Outcome, Verdict};
 pub use reasons::Reasons;
 pub use report::Report;
-pub use run::{Options, run};
+pub use run::{Options, Server, run};
 pub use suite::{Package, Suite};

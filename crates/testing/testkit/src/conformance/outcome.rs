@@ -11,6 +11,8 @@ pub enum Verdict {
     Skipped,
     /// Failed, or ended without a verdict.
     Failed,
+    /// Failed, but further runs did not fail clearly more often than those with etcd.
+    NoWorseThanEtcd,
 }
 
 /// The result of a test.
@@ -88,7 +90,7 @@ impl Outcome {
                 .collect::<Vec<_>>()
                 .join(", "),
             (Verdict::Skipped, _) if reasons.is_empty() => last_words.join("; "),
-            (Verdict::Passed | Verdict::Skipped, _) => reasons.join("; "),
+            _ => reasons.join("; "),
         };
         Self { test: test.to_owned(), verdict, parts, detail, elapsed }
     }

@@ -27,7 +27,9 @@ impl Report {
                 (Verdict::Failed, None) => format!("fails: {}", outcome.detail),
                 (Verdict::Passed, Some(reason)) if reason.starts_with("sometimes") => return None,
                 (Verdict::Passed, Some(_)) => "passes, and has a reason not to".to_owned(),
-                (Verdict::Failed, Some(_)) | (Verdict::Passed, None) | (Verdict::Skipped, _) => {
+                (Verdict::Failed, Some(_))
+                | (Verdict::Passed, None)
+                | (Verdict::Skipped | Verdict::NoWorseThanEtcd, _) => {
                     return None;
                 }
             };
@@ -57,7 +59,7 @@ impl Report {
                 "| {version} | {package} | {} | {} | {} | {} | {} | {} | {} |",
                 of_group.len(),
                 count(Verdict::Passed),
-                count(Verdict::Failed),
+                count(Verdict::Failed) + count(Verdict::NoWorseThanEtcd),
                 count(Verdict::Skipped),
                 parts(0),
                 parts(1),
@@ -79,6 +81,9 @@ impl Report {
                 let (verdict, reason) = match (outcome.verdict, reason) {
                     (Verdict::Skipped, reason) => {
                         ("skips itself", reason.unwrap_or(&outcome.detail))
+                    }
+                    (Verdict::NoWorseThanEtcd, _) => {
+                        ("no worse than etcd", outcome.detail.as_str())
                     }
                     (_, Some(reason)) => ("fails", reason),
                     (_, None) => ("**fails**", outcome.detail.as_str()),

@@ -16,9 +16,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use super::outcome::Outcome;
+use super::control;
+use super::outcome::{Outcome, Verdict};
 use super::report::Report;
 use super::suite::{Package, Suite};
+use crate::embed;
 
 /// Shell script that sets up the network and then executes the test.
 const NETWORK_SCRIPT: &str = "ip link set lo up && ip link add out type veth peer name away && ip addr add 192.0.2.1/24 dev out \
@@ -27,15 +29,24 @@ const NETWORK_SCRIPT: &str = "ip link set lo up && ip link add out type veth pee
 /// The command line tools that the tests call.
 const TOOLS: [&str; 2] = ["etcdctl", "etcdutl"];
 
+/// A server that the tests start.
+#[derive(Debug)]
+pub struct Server {
+    /// Its binary.
+    pub etcd: PathBuf,
+    /// Whether to pass the version in `ETCD_EMULATED_VERSION`. Real etcd would complain about this variable.
+    pub is_emulating: bool,
+}
+
 /// Settings of a run.
 #[derive(Debug)]
 pub struct Options {
     /// The server under test.
-    pub etcd: PathBuf,
+    pub subject: Server,
+    /// Whether a test that fails is compared with etcd of the suite's version.
+    pub is_beside_etcd: bool,
     /// Folder with the `etcdctl` and `etcdutl` under test; `None` for the suite's own.
     pub tools: Option<PathBuf>,
-    /// Whether to pass the version in `ETCD_EMULATED_VERSION`. Real etcd would complain about this variable.
-    pub is_emulating: bool,
     /// Packages to run.
     pub packages: Vec<Package>,
     /// Only tests whose name contains one of these; all if there are none.
@@ -77,7 +88,7 @@ pub fn run(
     let next = AtomicUsize::new(0);
     let work = || -> Result<()> {
         while let Some((suite, package, test)) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let outcome = run_one(suite, *package, test, options)
+            let outcome = run_test(suite, *package, test, options)
                 .with_context(|| format!("{} {package} {test}", suite.version))?;
             on_end(suite, *package, &outcome);
             if let Ok(mut report) = report.lock() {
@@ -95,13 +106,35 @@ pub fn run(
     report.into_inner().map_err(|_| anyhow::anyhow!("a worker has panicked"))
 }
 
-fn run_one(suite: &Suite, package: Package, test: &str, options: &Options) -> Result<Outcome> {
+fn run_test(suite: &Suite, package: Package, test: &str, options: &Options) -> Result<Outcome> {
+    let run = |server: &Server, log: String| run_once(suite, package, test, options, server, &log);
+    let outcome = run(&options.subject, format!("{test}.log"))?;
+    if outcome.verdict != Verdict::Failed || !options.is_beside_etcd {
+        return Ok(outcome);
+    }
+    let program = embed::find(&suite.version).with_context(|| embed::absent(&suite.version))?;
+    let etcd = Server { etcd: program.canonicalize().context("find etcd")?, is_emulating: false };
+    control::judge(
+        outcome,
+        |round| Ok(run(&etcd, format!("{test}.{round}.etcd.log"))?.verdict),
+        |round| Ok(run(&options.subject, format!("{test}.{round}.log"))?.verdict),
+    )
+}
+
+fn run_once(
+    suite: &Suite,
+    package: Package,
+    test: &str,
+    options: &Options,
+    server: &Server,
+    log_name: &str,
+) -> Result<Outcome> {
     let world =
         tempfile::Builder::new().prefix("retcd-suite-").tempdir().context("make a folder")?;
-    let folder = make_test_folder(suite, package, options, world.path())?;
+    let folder = make_test_folder(suite, package, options, server, world.path())?;
     let logs = options.logs.join(&suite.version).join(package.name());
     fs::create_dir_all(&logs).context("make the folder of logs")?;
-    let log = logs.join(format!("{test}.log"));
+    let log = logs.join(log_name);
     let output = fs::File::create(&log).with_context(|| format!("create {}", log.display()))?;
     let temporary = world.path().join("tmp");
     fs::create_dir(&temporary).context("make a folder")?;
@@ -121,7 +154,7 @@ fn run_one(suite: &Suite, package: Package, test: &str, options: &Options) -> Re
         .stdin(Stdio::null())
         .stdout(output.try_clone().context("share the log")?)
         .stderr(output);
-    if options.is_emulating {
+    if server.is_emulating {
         command.env("ETCD_EMULATED_VERSION", &suite.version);
     }
     let began = Instant::now();
@@ -153,11 +186,12 @@ fn make_test_folder(
     suite: &Suite,
     package: Package,
     options: &Options,
+    server: &Server,
     world: &Path,
 ) -> Result<PathBuf> {
     let bin = world.join("bin");
     fs::create_dir(&bin).context("make a folder")?;
-    symlink(&options.etcd, bin.join("etcd")).context("link the server")?;
+    symlink(&server.etcd, bin.join("etcd")).context("link the server")?;
     for name in TOOLS {
         let tool = match &options.tools {
             Some(folder) => folder.join(name),
