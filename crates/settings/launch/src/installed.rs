@@ -10,7 +10,8 @@ use std::path::{self, Path, PathBuf};
 use config::{Config, JoinPassword};
 use config_reader::Notice;
 
-use crate::supervisor::{ENABLED_DIR, MANIFESTS_DIR, is_in_pod, quoted};
+use crate::host::Host;
+use crate::supervisor::{MANIFESTS_DIR, quoted};
 use crate::systemctl::Loaded;
 use crate::systemd::{UNIT_DIRS, USER_NOTE};
 use crate::{Error, Launch, Outcome, Supervisor, Variables, io_error, locate_tls_files};
@@ -89,6 +90,10 @@ pub struct Installed {
     /// The form of its settings.
     form: Form,
     pub(crate) supervisor: Supervisor,
+    /// Whether its unit starts at boot.
+    pub(crate) is_enabled: bool,
+    /// Whether this process runs in a pod.
+    pub(crate) is_in_pod: bool,
 }
 
 /// The program of a member.
@@ -111,23 +116,28 @@ enum Form {
 impl Installed {
     /// Looks in the usual places.
     pub fn find() -> Result<Self, NotFound> {
-        let mut files = member_units();
-        files.extend(MANIFESTS.into_iter().map(PathBuf::from).find(|file| file.exists()));
+        Self::find_on(&Host::this())
+    }
+
+    fn find_on(host: &Host) -> Result<Self, NotFound> {
+        let existing = |path| Some(host.path(path)).filter(|file| file.exists());
+        let mut files = member_units(host);
+        files.extend(MANIFESTS.into_iter().find_map(existing));
         if files.is_empty() {
-            files.extend(CONFIG_FILES.into_iter().map(PathBuf::from).filter(|file| file.exists()));
+            files.extend(CONFIG_FILES.into_iter().filter_map(existing));
         }
-        if files.is_empty() && is_in_pod() {
+        if files.is_empty() && host.is_in_pod {
             return Err(NotFound::InPod);
         }
-        Self::choose(&files)
+        Self::choose(host, &files)
     }
 
     /// Returns the only member that these files describe. A unit that nobody has configured is no member: the package may be
     /// installed only for its tools, as on a node of kubeadm.
-    fn choose(files: &[PathBuf]) -> Result<Self, NotFound> {
+    fn choose(host: &Host, files: &[PathBuf]) -> Result<Self, NotFound> {
         let mut members: Vec<Self> = Vec::new();
         for file in files {
-            let member = Self::read(file)?;
+            let member = Self::read_on(host, file)?;
             if members.iter().all(|known| known.config.data_dir != member.config.data_dir) {
                 members.push(member);
             }
@@ -151,7 +161,7 @@ impl Installed {
         let is_configured = member.config.backup.is_some()
             || client_urls.any(|url| url.to_string() != "http://localhost:2379");
         if member.supervisor == Supervisor::Systemd
-            && !(member.is_in_use() || is_configured || member.is_enabled())
+            && !(member.is_in_use() || is_configured || member.is_enabled)
         {
             return Err(NotFound::Unused(member.file));
         }
@@ -160,8 +170,12 @@ impl Installed {
 
     /// Reads a unit, a pod's manifest, a configuration file or an environment file.
     pub fn read(file: &Path) -> Result<Self, NotFound> {
+        Self::read_on(&Host::this(), file)
+    }
+
+    fn read_on(host: &Host, file: &Path) -> Result<Self, NotFound> {
         let file = path::absolute(file).map_err(io_error("open", file))?;
-        let (mut launch, needs_reload) = read_as_started(&file)?;
+        let (mut launch, needs_reload) = read_as_started(host, &file)?;
         let variables = launch.variables.clone();
         let (config, form) = match read_config(&mut launch) {
             Ok(read) => read,
@@ -208,6 +222,8 @@ impl Installed {
             is_exact,
             needs_reload,
             runs,
+            is_enabled: host.is_enabled(&file),
+            is_in_pod: host.is_in_pod,
             file,
             settings_file,
             config,
@@ -244,15 +260,15 @@ impl Installed {
 }
 
 /// Reads a file, as systemd has loaded it if it is a unit. Also returns whether the files would give other settings after a reload.
-fn read_as_started(file: &Path) -> Result<(Launch, bool), NotFound> {
+fn read_as_started(host: &Host, file: &Path) -> Result<(Launch, bool), NotFound> {
     let mut written = read_launch(file, None)?;
     let is_unit = written.supervisor == Supervisor::Systemd;
-    let Some(loaded) = is_unit.then(|| Loaded::ask(file)).flatten() else {
+    let Some(loaded) = is_unit.then(|| Loaded::ask(host, file)).flatten() else {
         return Ok((written, false));
     };
     if !loaded.is_from(file) {
         let other = loaded.file().display();
-        if UNIT_DIRS.iter().any(|dir| file.starts_with(dir)) {
+        if UNIT_DIRS.iter().any(|dir| file.starts_with(host.path(dir))) {
             let why = format!(
                 "systemd uses {other} instead. Name that, or run `systemctl daemon-reload`"
             );
@@ -278,14 +294,13 @@ fn read_launch(file: &Path, loaded: Option<&Loaded>) -> Result<Launch, Error> {
 
 /// Returns `etcd.service`, and then the units such as `etcd-events.service` that run a member too. A template's instance or a container counts
 /// if it is enabled.
-fn member_units() -> Vec<PathBuf> {
+fn member_units(host: &Host) -> Vec<PathBuf> {
     let mut by_name = BTreeMap::new();
     // Most systems lack some of these directories.
-    let enabled = std::fs::read_dir(ENABLED_DIR).into_iter().flatten().flatten();
+    let enabled = std::fs::read_dir(host.enabled_dir()).into_iter().flatten().flatten();
     let instances = enabled.filter(|entry| entry.file_name().to_string_lossy().contains('@'));
-    for entry in
-        instances.chain(UNIT_DIRS.into_iter().flat_map(std::fs::read_dir).flatten().flatten())
-    {
+    let dirs = UNIT_DIRS.into_iter().flat_map(|dir| std::fs::read_dir(host.path(dir)));
+    for entry in instances.chain(dirs.flatten().flatten()) {
         let name = entry.file_name().to_string_lossy().into_owned();
         let is_service = name.ends_with(".service") && !name.ends_with("@.service");
         // The mask of a unit is no file, so it does not hide the settings.
@@ -297,7 +312,7 @@ fn member_units() -> Vec<PathBuf> {
     for (name, unit) in by_name {
         let runs_member = |launch: Launch| {
             let is_container = launch.volumes.is_some()
-                && Path::new(ENABLED_DIR).join(&name).exists()
+                && host.is_enabled(&unit)
                 && launch
                     .arguments
                     .iter()

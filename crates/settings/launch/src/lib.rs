@@ -9,6 +9,7 @@
 //!
 //! [`Launch`] is the content of one such file. [`Installed`] is the member of this machine, for the tools that change its data.
 
+mod host;
 mod installed;
 mod settings;
 mod shell;

@@ -8,8 +8,6 @@ use crate::Installed;
 
 /// The kubelet runs the pods in this directory. An operator stops one by moving its manifest to the parent directory.
 pub(crate) const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
-/// It has a link for each enabled unit.
-pub(crate) const ENABLED_DIR: &str = "/etc/systemd/system/multi-user.target.wants";
 const STOPPED_DIR: &str = "/etc/kubernetes";
 
 /// The program that starts a member.
@@ -19,11 +17,6 @@ pub(crate) enum Supervisor {
     Kubelet,
     #[default]
     Unknown,
-}
-
-/// Returns whether this process runs in a pod of Kubernetes.
-pub(crate) fn is_in_pod() -> bool {
-    std::env::var_os("KUBERNETES_SERVICE_HOST").is_some()
 }
 
 impl Installed {
@@ -39,7 +32,7 @@ impl Installed {
         match self.supervisor {
             Supervisor::Systemd => format!("systemctl stop {}", self.unit()),
             Supervisor::Kubelet => format!("mv {} {STOPPED_DIR}/", self.manifest_in(MANIFESTS_DIR)),
-            Supervisor::Unknown if is_in_pod() => {
+            Supervisor::Unknown if self.is_in_pod => {
                 "(scale the StatefulSet until this member's pod is gone, and mount its claim in another pod)".to_owned()
             }
             Supervisor::Unknown => "(stop the member)".to_owned(),
@@ -50,13 +43,13 @@ impl Installed {
     #[must_use]
     pub fn start_command(&self) -> String {
         match self.supervisor {
-            Supervisor::Systemd if self.is_enabled() => format!("systemctl start {}", self.unit()),
+            Supervisor::Systemd if self.is_enabled => format!("systemctl start {}", self.unit()),
             Supervisor::Systemd => format!("systemctl enable --now {}", self.unit()),
             Supervisor::Kubelet if self.is_pod_being_stopped() => {
                 format!("mv {} {MANIFESTS_DIR}/", quoted(&self.file))
             }
             Supervisor::Kubelet => "systemctl restart kubelet".to_owned(),
-            Supervisor::Unknown if is_in_pod() => {
+            Supervisor::Unknown if self.is_in_pod => {
                 "(delete the pod that has mounted the claim, and scale the StatefulSet up again)"
                     .to_owned()
             }
@@ -90,11 +83,6 @@ impl Installed {
             }
             Supervisor::Unknown => "journalctl -t etcd -n 30 --no-pager".to_owned(),
         }
-    }
-
-    pub(crate) fn is_enabled(&self) -> bool {
-        let name = self.file.file_name().unwrap_or_default();
-        Path::new(ENABLED_DIR).join(name).exists()
     }
 
     fn unit(&self) -> String {

@@ -3,7 +3,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
+
+use crate::host::Host;
 
 /// The properties that have the name and the syntax of their directive.
 pub(crate) const PLAIN: [&str; 11] = [
@@ -39,13 +40,14 @@ pub(crate) struct Loaded {
 
 impl Loaded {
     /// Returns the unit with this file's name. `None` means that systemd does not run, cannot be asked, or has no such unit.
-    pub(crate) fn ask(file: &Path) -> Option<Self> {
+    pub(crate) fn ask(host: &Host, file: &Path) -> Option<Self> {
         let name = file.file_name()?.to_str().filter(|name| name.ends_with(".service"))?;
         // The test of `sd_booted(3)`.
-        if !Path::new("/run/systemd/system").is_dir() {
+        if !host.path("/run/systemd/system").is_dir() {
             return None;
         }
         let properties = [&PLAIN[..], &OTHERS].concat().join(",");
+        let show = &host.systemctl_show;
         let unit = show(&["--property", &properties, "--", name])?;
         // Services inherit the manager's environment.
         let loaded = Self { text: show(&["--property", "Environment"])? + &unit };
@@ -98,10 +100,4 @@ impl Loaded {
         let arguments = words.strip_prefix(program).or_else(|| Some(words.split_once(' ')?.1));
         Some((program, arguments.unwrap_or_default().trim_start_matches(' ')))
     }
-}
-
-fn show(arguments: &[&str]) -> Option<String> {
-    let mut systemctl = Command::new("systemctl");
-    let output = systemctl.arg("show").args(arguments).stdin(Stdio::null()).output().ok()?;
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }

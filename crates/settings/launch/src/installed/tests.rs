@@ -1,4 +1,7 @@
+mod host;
+
 use super::*;
+use host::Machine;
 
 const POD: &str = "\
 spec:
@@ -25,8 +28,11 @@ fn choose(texts: &[&str]) -> Result<Installed, String> {
         std::fs::write(&files[number], text).unwrap();
     }
     // A single file is read as if the user had named it.
-    let found =
-        if let [file] = &files[..] { Installed::read(file) } else { Installed::choose(&files) };
+    let host = Machine::new(&[]).host;
+    let found = match &files[..] {
+        [file] => Installed::read_on(&host, file),
+        _ => Installed::choose(&host, &files),
+    };
     found.map_err(|error| error.to_string())
 }
 
@@ -109,6 +115,26 @@ fn only_a_direct_start_is_exact_and_only_the_hosts_binary_is_named() {
         ),
         (&POD.replace("    command:", "    image: r/etcd:3\n    command:"), true, image()),
         ("ETCD_DATA_DIR=/d\n", false, Runs::Unknown),
+        ("[Service]\nPrivateTmp=yes\nExecStart=/opt/etcd --data-dir /d", true, binary()),
+        ("[Service]\nExecStart=/opt/etcd --data-dir /tmp/d", true, binary()),
+        ("[Service]\nExecStartPre=/opt/pre\nExecStart=/opt/etcd --data-dir /d", true, binary()),
+        ("[Service]\nExecStartPre=/opt/pre\nExecStart=/opt/etcd", false, binary()),
+        ("[Service]\nExecStart=/opt/etcd", true, binary()),
+        ("[Service]\nExecStart=/usr/bin/env etcd --data-dir /d", false, Runs::Unknown),
+        (
+            "[Service]\nExecStart=/bin/sh -x '/opt/etcd --data-dir /d'\nEnvironment=ETCD_DATA_DIR=/d",
+            false,
+            Runs::Unknown,
+        ),
+        ("[Service]\nExecStart=/bin/sh -c '/opt/etcd --data-dir /d --name a*'", false, binary()),
+        ("[Service]\nExecStart=/bin/sh -c 'etcd --data-dir /d'", false, Runs::Unknown),
+        ("[Service]\nExecStart=/bin/sh -c '/opt/etcd --data-dir /d; true'", false, binary()),
+        ("[Service]\nEnvironmentFile=-DIR/no\nExecStart=/opt/etcd --data-dir /d", true, binary()),
+        (
+            "[Service]\nEnvironmentFile=-/run/no/no\nExecStart=/opt/etcd --data-dir /d",
+            false,
+            binary(),
+        ),
     ] {
         let member = choose(&[text]).unwrap();
         assert_eq!((member.is_exact, member.runs), (is_exact, runs), "{text}");
@@ -123,4 +149,26 @@ fn steps_name_the_members_own_manifest() {
         "mv /etc/kubernetes/manifests/etcd0.service /etc/kubernetes/"
     );
     assert!(member.start_after_stop_command().starts_with("mv /etc/kubernetes/etcd0.service "));
+}
+
+#[test]
+fn only_an_optional_environment_file_may_be_missing() {
+    for file in ["DIR/missing", "-DIR/etcd.yml/below-a-file"] {
+        let unit = format!("[Service]\nEnvironmentFile={file}\nExecStart=/opt/etcd --data-dir /d");
+        assert!(choose(&[&unit]).err().unwrap().starts_with("read "), "{file}");
+    }
+}
+
+#[test]
+fn variable_that_systemd_does_not_set_is_empty() {
+    let member = choose(&["[Service]\nExecStart=/opt/etcd --data-dir /d${SUFFIX}"]).unwrap();
+    assert_eq!(member.config.data_dir, Path::new("/d"));
+}
+
+#[test]
+fn dynamic_user_does_not_get_the_files() {
+    for (lines, user) in [("User=etcd", Some("etcd")), ("User=etcd\nDynamicUser=yes", None)] {
+        let unit = format!("[Service]\n{lines}\nExecStart=/opt/etcd --data-dir /d");
+        assert_eq!(choose(&[&unit]).unwrap().user.as_deref(), user);
+    }
 }
