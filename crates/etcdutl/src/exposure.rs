@@ -107,3 +107,26 @@ fn git(arguments: &[&str], path: &Path) -> Vec<u8> {
     command.arg("--").arg(path).current_dir(directory_of(path)).stdin(Stdio::null());
     command.output().map(|output| output.stdout).unwrap_or_default()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_is_added_to_the_ignore_file_once_on_a_line_of_its_own() {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["a", "b", "a"] {
+            ignore_in_git(&folder.path().join(name)).unwrap();
+        }
+        assert_eq!(fs::read_to_string(folder.path().join(".gitignore")).unwrap(), "/a\n/b\n");
+    }
+
+    #[test]
+    fn certificate_is_no_key() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for (text, expected) in [("-----BEGIN CERTIFICATE-----", false), (KEY_MARKERS[1], true)] {
+            fs::write(&file, text).unwrap();
+            assert_eq!(has_key(file.path()), expected, "{text}");
+        }
+    }
+}

@@ -38,9 +38,9 @@ impl<'a> Watch<'a> {
         flags: &Flags,
     ) -> Result<Self, Failure> {
         let catalog = list(access, flags)?;
-        let end = last_chain(&catalog, cluster_id).map(Chain::end);
+        let end = catalog.last_written(cluster_id).map(Chain::end);
         let interval = member.config().backup.as_ref().and_then(|backup| backup.log_interval);
-        let intervals = if others == Others::Stopped { 1 } else { 3 };
+        let intervals = others.silent_intervals();
         let wait = interval.zip(end).map(|(interval, end)| {
             let pause_max = interval.saturating_mul(intervals).saturating_add(UPLOAD_MARGIN);
             pause_max.saturating_sub(catalog.now.since(end.time))
@@ -65,7 +65,7 @@ impl<'a> Watch<'a> {
     pub(super) fn check(&self, member: &Stopped, flags: &Flags) -> Outcome {
         let catalog = list(self.access, flags)?;
         let mark = |point: Point| (point.time, point.index);
-        match last_chain(&catalog, self.cluster_id) {
+        match catalog.last_written(self.cluster_id) {
             Some(chain) if Some(mark(chain.end())) > self.end.map(mark) => {
                 let writer = chain.manifest.member_name.clone();
                 Err(steps::refused(&member.installed, &Refusal::BackupsGrow { writer }))
@@ -79,10 +79,4 @@ fn list(access: &Access, flags: &Flags) -> Result<Catalog, Failure> {
     let mut archive = Archive::open_with(access, flags, SHORT_RETRY_TIMEOUT)?;
     archive.list_logs(Scope::Restore(Target::Latest))?;
     Ok(archive.catalog)
-}
-
-/// Returns the chain that was written to last.
-fn last_chain(catalog: &Catalog, cluster_id: Option<ClusterId>) -> Option<&Chain> {
-    let counts = |chain: &&Chain| cluster_id.is_none_or(|id| id == chain.manifest.cluster_id);
-    catalog.chains.iter().filter(counts).max_by_key(|chain| (chain.end().time, chain.end().index))
 }

@@ -87,6 +87,24 @@ pub(super) enum Others {
     Unknown,
 }
 
+impl Others {
+    fn of(peers: &[Peer]) -> Self {
+        let may_run = |peer: &Peer| match &peer.reply {
+            Reply::Silent(error) => !error.contains("connection refused"),
+            Reply::Waiting(_) | Reply::Running { .. } => false,
+        };
+        if peers.is_empty() || peers.iter().any(may_run) { Self::Unknown } else { Self::Stopped }
+    }
+
+    /// Returns how many of its upload intervals the old cluster must have let pass to count as down.
+    pub(super) fn silent_intervals(self) -> u32 {
+        match self {
+            Self::Stopped => 1,
+            Self::Unknown => 3,
+        }
+    }
+}
+
 /// Asks and lists the other members, and refuses a new cluster unless each is down or has no data.
 pub(super) fn check_alone(
     member: &Stopped,
@@ -96,12 +114,7 @@ pub(super) fn check_alone(
     let peers = ask(member, &known(member, data, &[]))?;
     report_all(&peers)?;
     recovery::check_alone(&peers, data).map_err(|refusal| member.refused(&refusal))?;
-    let may_run = |peer: &Peer| matches!(&peer.reply, Reply::Silent(error) if !error.contains("connection refused"));
-    let others = if peers.is_empty() || peers.iter().any(may_run) {
-        Others::Unknown
-    } else {
-        Others::Stopped
-    };
+    let others = Others::of(&peers);
     if flags.bool("ignore-unknown-peers") {
         return Ok(others);
     }
@@ -134,4 +147,26 @@ async fn silent_with_open_port(peers: &[Peer], timeout: Duration) -> Vec<String>
     names.sort();
     names.dedup();
     names
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backups_are_watched_longer_unless_all_others_have_refused_the_connection() {
+        let refused = "connect: connection refused";
+        for (errors, intervals) in
+            [(&[refused, refused][..], 1), (&[refused, "timeout"], 3), (&[], 3)]
+        {
+            let peer = |error: &&str| Peer {
+                name: "a".to_owned(),
+                urls: Vec::new(),
+                reply: Reply::Silent((*error).to_owned()),
+                status: None,
+            };
+            let peers = Vec::from_iter(errors.iter().map(peer));
+            assert_eq!(Others::of(&peers).silent_intervals(), intervals, "{errors:?}");
+        }
+    }
 }

@@ -75,6 +75,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn binary_that_does_not_report_an_etcd_version_is_unknown() {
+        let user = Owner { uid: rustix::process::geteuid().as_raw(), gid: None };
+        assert_eq!(identify(&Runs::Binary("true".into()), user), Program::Unknown);
+    }
+
+    #[test]
     fn image_tag_tells_the_program() {
         for (image, expected) in [
             ("localhost/etcd:3.6.18-retcd0.5-root", Program::Retcd),

@@ -314,3 +314,6 @@ impl Supervisor {
         self.settings.election.saturating_mul(STABLE_ELECTIONS)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -447,3 +447,31 @@ fn first_start_that_stopped_before_its_first_write_bootstraps_again() {
     write(&disk, &entries(3), 3);
     assert!(!is_new(found("a")));
 }
+
+#[test]
+fn follower_gets_entries_from_before_the_raft_snapshot_after_a_restart() {
+    let disk = SimDisk::new();
+    write_log(&disk, "a", 10, 10);
+    testing::take_snapshot(open(dirs(&disk), &options(false)).unwrap(), entries(8));
+    let mut member = open(dirs(&disk), &options(false)).unwrap();
+    assert!(matches!(&member.origin, Origin::Restart(restart) if !restart.has_restore_in_wal));
+    member.replica.set_wal_serves_after(LogIndex(4));
+    let Body::Append { entries, .. } = answer_to_follower(&mut member, 5) else {
+        panic!("the WAL has the older entries")
+    };
+    assert_eq!(entries[0].index.0, 6);
+}
+
+#[test]
+fn damage_in_a_segment_before_the_raft_snapshot_is_reported_and_does_not_stop_the_start() {
+    let disk = SimDisk::new();
+    write_log(&disk, "a", 3, 3);
+    let large = |index| raftpb::Entry { term: 3, ..large_put(index) };
+    (4..=30).for_each(|index| write(&disk, &[large(index)], index));
+    let all = entries(3).into_iter().chain((4..=30).map(large)).collect();
+    testing::take_snapshot(open(dirs(&disk), &options(false)).unwrap(), all);
+    overwrite(&disk, "wal", FIRST_SEGMENT, b"damage", 20_000);
+    let member = open(dirs(&disk), &options(false)).unwrap();
+    let Origin::Restart(restart) = &member.origin else { panic!("{:?}", member.origin) };
+    assert_eq!(restart.ignored_damage.len(), 1);
+}

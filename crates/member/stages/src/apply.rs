@@ -22,6 +22,8 @@ mod near_quota;
 mod over_quota;
 mod repair;
 mod space_alarms;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -55,6 +55,8 @@ pub mod schedule;
 mod snapshot_file;
 pub mod space;
 pub mod stall;
+#[cfg(test)]
+mod testing;
 mod ticks;
 mod wal_reader;
 pub mod watch;

@@ -358,19 +358,22 @@ fn auto_join_ends_with_one_cluster_of_voters_after_kills_and_lost_disks() {
 #[test]
 fn refused_joiner_names_the_member_that_is_down() {
     let members = [0, 1, 2].map(|member| new_member(member, member as u64 + 1, false));
-    let explain = |connected_members| {
+    let connected = |connected_members| MemberStatus { connected_members, ..Default::default() };
+    let explain = |statuses| {
         let cluster = Cluster {
             id: 1,
             running: vec!["m0".to_owned()],
             endpoints: Vec::new(),
             has_lost_quorum: false,
-            statuses: vec![MemberStatus { connected_members, ..MemberStatus::default() }],
+            statuses,
         };
         explain_refusal(Wait::Unhealthy(String::new()), &joiner(3, 1), &cluster, &members)
     };
     assert_eq!(
-        explain(vec![1, 2]),
+        explain(vec![connected(vec![1, 2])]),
         Wait::MemberDown { id: MemberId(3), name: "m2".into(), urls: url(2) }
     );
-    assert_eq!(explain(vec![1, 2, 3]), Wait::Unhealthy(String::new()));
+    assert_eq!(explain(vec![connected(vec![1, 2, 3])]), Wait::Unhealthy(String::new()));
+    // Members of etcd have no status, and so give no evidence.
+    assert_eq!(explain(Vec::new()), Wait::Unhealthy(String::new()));
 }

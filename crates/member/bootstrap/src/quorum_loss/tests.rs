@@ -602,3 +602,15 @@ fn snapshot_at_the_end_of_a_wal_does_not_commit_the_entries_that_it_replaced() {
     let (recovery, values) = recover(&[&Old::new("a", &entries, 20, 6), &follower]);
     assert_eq!((values, recovery.loss), (values_of(&entries), Loss::None));
 }
+
+#[test]
+fn survey_knows_the_terms_from_the_last_applied_entry_on() {
+    let old = Old::new("a", &log(&[(2, 6), (3, 8), (4, 10)]), 8, 6);
+    let survey = survey(&[&old]).unwrap();
+    let indexes = [5, 6, 8, 9, 11];
+    assert_eq!(indexes.map(|index| survey.term(index)), [None, Some(2), Some(3), Some(4), None]);
+    assert_eq!(
+        indexes.map(|index| survey.uncommitted_term(index)),
+        [None, None, None, Some(4), None]
+    );
+}

@@ -75,7 +75,8 @@ fn snapshot_restore_makes_a_member_that_leads_and_has_all_content() {
         assert_eq!(ids(&member), [restored.member_id]);
         assert_eq!(member.machine.revision(), 101);
         assert_eq!(member.machine.membership().removed().len(), 0);
-        assert!(matches!(&member.origin, Origin::Restart(restart) if !restart.had_old_members));
+        let Origin::Restart(restart) = &member.origin else { panic!("{:?}", member.origin) };
+        assert!(restart.has_restore_in_wal && !restart.had_old_members);
         let view = member.backend.view();
         assert_eq!(lease::all(&view).unwrap().count(), 3);
         assert!(auth::is_enabled(&view).unwrap());

@@ -146,3 +146,23 @@ fn force_new_cluster_makes_a_learner_the_leader() {
         }
     }
 }
+
+#[test]
+fn removal_of_the_last_voter_is_ignored() {
+    let change = ConfChange {
+        r#type: ConfChangeType::ConfChangeRemoveNode.into(),
+        node_id: 1,
+        ..ConfChange::default()
+    };
+    let removal = raftpb::Entry {
+        r#type: EntryType::EntryConfChange.into(),
+        data: Some(change.encode_to_vec().into()),
+        ..put(1)
+    };
+    for (voters, is_removed) in [(vec![1], false), (vec![1, 2], true)] {
+        let state = raftpb::ConfState { voters, learners: vec![3], ..raftpb::ConfState::default() };
+        let mut members = Members::of(&state);
+        members.apply_conf_change(&removal).unwrap();
+        assert_eq!(members.was_removed(1), is_removed);
+    }
+}

@@ -201,6 +201,44 @@ fn cheaper_after(indexes: &[u64], last_index: u64, db_bytes: u64, segment_bytes:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::{Files, Frozen};
+
+    /// Returns the entry after which a follower is served from the WAL, before and after the first of three segments is purged.
+    fn serves_after(extends_catch_up: bool, is_restored: bool) -> [u64; 2] {
+        let Files { dir, snap, mut wal, volumes, .. } = Files::new();
+        for index in 1..=5 {
+            let data = Some(vec![0; 600_000].into());
+            let entry = proto::raftpb::Entry { index, term: 2, data, r#type: 0 };
+            wal.append(&wal::Batch { entries: &[entry], hard_state: None }).unwrap();
+        }
+        assert_eq!(wal.segment_indexes().unwrap(), [0, 3, 5]);
+        let files = LogFiles {
+            parent: dir,
+            name: "wal".to_owned(),
+            segments_max: 2,
+            held_bytes: 0,
+            extends_catch_up,
+            is_restored,
+            volumes: volumes.clone(),
+            snap_dir: snap,
+            snapshots_max: 1,
+            purge_interval: Duration::ZERO,
+        };
+        let mut purger = Purger::new(files, &wal, Duration::ZERO);
+        let before = volumes.wal_serves_after();
+        wal.release_to(5);
+        purger.snapshot_recorded(5);
+        purger.run(&wal, &mut Frozen).unwrap();
+        assert_eq!(wal.segment_indexes().unwrap(), [3, 5]);
+        [before, volumes.wal_serves_after()]
+    }
+
+    #[test]
+    fn wal_serves_no_follower_while_it_begins_with_a_restore() {
+        assert_eq!(serves_after(true, false), [4, 4]);
+        assert_eq!(serves_after(true, true), [u64::MAX, 4]);
+        assert_eq!(serves_after(false, false), [u64::MAX; 2]);
+    }
 
     #[test]
     fn wal_serves_what_it_has_unless_the_database_is_cheaper() {

@@ -85,3 +85,85 @@ fn next_compaction_deletes_the_rows_that_a_dropped_one_has_left() {
         assert_eq!(fixture.restart().rows().len(), 1, "after {steps_before_drop} steps");
     }
 }
+
+#[test]
+fn compaction_that_skips_its_hash_stores_none_and_deletes_the_same_rows() {
+    // Before the hash, and within it.
+    for steps_before in [0, 3] {
+        let mut fixture = Fixture::new();
+        (0..20).for_each(|number| put(&mut fixture, number % 2, 1));
+        let mut compaction = compact(&mut fixture);
+        (0..steps_before).for_each(|_| drop(compaction.step(2).unwrap()));
+        compaction.skip_hash();
+        compaction.run(&mut fixture.writer, 2).unwrap();
+        assert!(fixture.reader.compaction_hashes().is_empty());
+        assert_eq!(fixture.rows().len(), 2);
+    }
+}
+
+#[test]
+fn step_compacts_only_a_part_of_a_large_index() {
+    let mut fixture = Fixture::new();
+    (0..9000).for_each(|number| put(&mut fixture, number, 1));
+    let mut compaction = compact(&mut fixture);
+    // The first step only begins.
+    for _ in 0..3 {
+        assert_eq!(compaction.step(1).unwrap(), CompactionStep::Again { is_waiting: false });
+    }
+}
+
+#[test]
+fn only_a_full_step_of_deletions_is_followed_by_a_pause() {
+    let mut fixture = Fixture::new();
+    (0..6).for_each(|_| put(&mut fixture, 0, 1));
+    let (mut compaction, mut pauses) = (compact(&mut fixture), Vec::new());
+    loop {
+        let step = compaction.step(3).unwrap();
+        if let CompactionStep::Delete { rows, .. } = &step {
+            pauses.push((rows.len(), step.wants_pause()));
+        }
+        if step.apply(&mut fixture.writer).is_break() {
+            break;
+        }
+    }
+    assert_eq!(pauses, [(3, true), (2, false)]);
+}
+
+/// They are of the old database, which may be replaced because it is wrong.
+#[test]
+fn received_database_drops_the_hashes_of_earlier_compactions() {
+    let (mut leader, mut follower) = (Fixture::new(), Fixture::new());
+    put(&mut follower, 0, 1);
+    steps(&mut follower, 10, u64::MAX);
+    assert_eq!(follower.reader.compaction_hashes().len(), 1);
+    (0..3).for_each(|number| put(&mut leader, number, 1));
+    leader.commit();
+    let index = leader.writer.consistent().index;
+    leader.send_database(&follower, index);
+    drop(follower.install(index, || {}));
+    assert!(follower.reader.compaction_hashes().is_empty());
+}
+
+#[test]
+fn hash_of_revision_0_is_that_of_the_newest_even_after_a_compaction_at_0() {
+    let mut fixture = Fixture::new();
+    let compaction = fixture.store.compact(&mut fixture.writer, 0).unwrap();
+    compaction.run(&mut fixture.writer, 10).unwrap();
+    put(&mut fixture, 0, 1);
+    assert_eq!(fixture.reader.hash_kv(0).unwrap().hashed.revision, 2);
+}
+
+/// To etcd, a tombstone at the compact revision is a row to keep. It then leaves out the older rows that it does not keep.
+#[test]
+fn hash_of_a_compaction_at_the_deletion_of_the_last_key_leaves_out_its_compacted_value() {
+    let hash = |value_bytes| {
+        let mut fixture = Fixture::new();
+        put(&mut fixture, 0, value_bytes);
+        steps(&mut fixture, 10, u64::MAX);
+        let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+        let (_, _changes) = fixture.store.delete_range(&mut fixture.writer, &all).unwrap();
+        steps(&mut fixture, 10, u64::MAX);
+        fixture.reader.compaction_hashes()[0]
+    };
+    assert_eq!(hash(1), hash(2));
+}

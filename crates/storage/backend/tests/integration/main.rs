@@ -9,3 +9,4 @@ mod defrag;
 mod golden;
 mod model;
 mod parallel;
+mod sizes;

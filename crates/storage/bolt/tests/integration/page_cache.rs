@@ -48,15 +48,39 @@ fn scanner_visits_the_leaves_in_the_order_of_the_file() {
     assert!(visits.is_sorted() && !visits.is_sorted_by_key(|(_, key)| key));
 }
 
+/// Drops the database from the page cache. Returns false, and skips the test, if that is not possible.
+fn evict_or_skip(folder: &tempfile::TempDir, tx: &ReadTx) -> bool {
+    tx.release_memory();
+    let file = std::fs::OpenOptions::new().read(true).open(folder.path().join("db")).unwrap();
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    let is_evicted = !is_cached(tx, 0);
+    if !is_evicted {
+        testenv::skip("disk", "this file system does not evict or report cached pages");
+    }
+    is_evicted
+}
+
+#[test]
+fn prefetch_reads_the_leaves_of_its_keys_and_no_others() {
+    let (folder, db) = aged_database();
+    let tx = db.read();
+    if !evict_or_skip(&folder, &tx) {
+        return;
+    }
+    let keys = (1000..1400).step_by(20);
+    let before = bytes_read();
+    tx.bucket(b"key").unwrap().unwrap().prefetch(keys.clone().map(u64::to_be_bytes));
+    let per_key = (bytes_read() - before) / 20;
+    assert!((VALUE_BYTES..=32 << 10).contains(&per_key), "{per_key} bytes for each key");
+    testenv::wait_until("the leaves are cached", || keys.clone().all(|key| is_cached(&tx, key)));
+}
+
 #[test]
 fn uncached_reads_fetch_only_their_own_leaves_and_those_that_a_cursor_needs_next() {
     let (folder, db) = aged_database();
     let tx = db.read();
-    tx.release_memory();
-    let file = std::fs::OpenOptions::new().read(true).open(folder.path().join("db")).unwrap();
-    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
-    if is_cached(&tx, 0) {
-        return testenv::skip("disk", "this file system does not evict or report cached pages");
+    if !evict_or_skip(&folder, &tx) {
+        return;
     }
     let (bucket, before) = (tx.bucket(b"key").unwrap().unwrap(), bytes_read());
     for key in (0..KEYS).step_by(100) {

@@ -5,7 +5,10 @@ mod model;
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
+use automation::recovery::Recovered;
+use testenv::CommandExt as _;
 use testkit::embed;
 
 use crate::auto_join::site::Site;
@@ -91,10 +94,20 @@ fn in_place_commands_refuse_until_it_is_their_turn() {
     site.kill(1);
     refuses(&site, 2, RECOVER, "this member has no data");
     refuses(&site, 0, "recover --in-place", "add --yes");
+    // A leader has once found entries missing. That says nothing against a member that knows its peers.
+    fs::write(site.data(0).join("member/wal/00000000000000ff.lost"), "").unwrap();
     succeeds(&site, 0, "recover --in-place --dry-run", "nothing was changed");
 
-    succeeds(&site, 0, RECOVER, "from the data");
+    let output = succeeds(&site, 0, RECOVER, "from the data");
+    // The other machines start only if their reset succeeds.
+    let elsewhere = format!("\n  etcdutl reset --peer {} && systemctl ", site.peer_url(0));
+    assert!(output.contains(&elsewhere), "{output}");
+    let mark = site.data(0).join("member/SUPERSEDED");
+    fs::write(&mark, "another cluster").unwrap();
+    succeeds(&site, 0, "recover --in-place --dry-run", "Nothing to recover");
+    assert!(mark.exists());
     succeeds(&site, 0, RECOVER, "Nothing to recover");
+    assert!(!mark.exists());
     assert_eq!(kept(&site, 0).len(), 1);
     refuses(&site, 0, RESET, "no cluster is known to work");
     site.start(0, &[]);
@@ -188,6 +201,18 @@ fn in_place_recovery_takes_the_source_that_has_more() {
     refuses(&site, 0, RECOVER, "--skip-backups");
     fs::rename(site.path("share"), &store).unwrap();
 
+    // The newest backup is unreadable, and may have more than the data.
+    let files = fs::read_dir(&store).unwrap().map(|entry| entry.unwrap().path());
+    let is_manifest = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "json");
+    let newest = files
+        .filter(is_manifest)
+        .max_by_key(|path| path.metadata().unwrap().modified().unwrap())
+        .unwrap();
+    let manifest = fs::read(&newest).unwrap();
+    fs::write(&newest, "{").unwrap();
+    refuses(&site, 0, RECOVER, "cannot compare the data with the backups");
+    fs::write(&newest, manifest).unwrap();
+
     refuses(&site, 1, RESTORE, "data is later than the backups");
     succeeds(&site, 1, RECOVER, "from the data");
     refuses(&site, 1, RESTORE, "data is later than the backups");
@@ -221,6 +246,7 @@ fn join_by_hand(site: &mut Site, program: &std::path::Path, reason: &str) {
     let steps = succeeds(site, 1, RESET, reason);
     let commands = Vec::from_iter(steps.lines().filter_map(|line| line.strip_prefix("  etcdctl ")));
     let [add, promote] = commands[..] else { panic!("{steps}") };
+    assert!(steps.contains("2. On this machine:\n  systemctl"), "{steps}");
     site.ctl(0, add).unwrap();
     site.start_program(1, program, &flags, &[]);
     site.wait_until(1, "it is promoted", || site.ctl(0, promote).is_ok());
@@ -415,7 +441,7 @@ fn in_place_restore_by_a_settings_file_needs_data_or_the_directorys_name() {
     let settings = format!(
         "ETCD_NAME=m0\nETCD_DATA_DIR={data}\nETCD_LISTEN_PEER_URLS={url}\nETCD_INITIAL_ADVERTISE_PEER_URLS={url}\n"
     );
-    fs::write(site.data(0).with_extension("service"), settings).unwrap();
+    fs::write(site.data(0).with_extension("service"), &settings).unwrap();
     let restore = format!("{RESTORE} {file}");
     refuses(&site, 0, &restore, "name it with --data-dir");
     assert!(!site.data(0).exists());
@@ -426,7 +452,14 @@ fn in_place_restore_by_a_settings_file_needs_data_or_the_directorys_name() {
         "is not the member's data directory",
     );
     succeeds(&site, 0, &format!("{restore} --data-dir={data}"), "only member");
-    succeeds(&site, 0, &restore, "Its old data is in");
+    let output = succeeds(&site, 0, &restore, "Its old data is in");
+    assert!(!output.contains("from another cluster"), "{output}");
+
+    // The file may be a template, which names the directory of another member on this machine.
+    let other = site.add_machine();
+    let settings = settings.replace("NAME=m0", "NAME=m1").replace(&url, &site.peer_url(other));
+    fs::write(site.data(0).with_extension("service"), settings).unwrap();
+    refuses(&site, 0, &restore, "has the data of m0");
 }
 
 #[test]
@@ -441,6 +474,107 @@ fn in_place_recovery_keeps_a_separate_wal_where_etcd_does_not_delete_it() {
     succeeds(&site, 0, RECOVER, "from the data");
     fs::remove_dir_all(wal).unwrap();
     assert_ne!(fs::read_dir(kept(&site, 0)[0].join("member/wal")).unwrap().count(), 0);
+}
+
+#[test]
+fn in_place_reset_of_an_ordinary_member_prints_only_its_start() {
+    let mut site = Site::running(3, &[]);
+    site.stop(0);
+    put(&site, 1, "later");
+    let output = succeeds(&site, 0, RESET, "joins by itself:\n  systemctl enable --now m0\n");
+    let plan = "so that it can join that cluster.\n\nm0 is now empty.";
+    assert!(output.contains(plan), "{output}");
+    assert!(!output.contains("still has") && !output.contains("--join-by-hand"), "{output}");
+}
+
+/// Returns what a restore has recorded for `reset` and for the member's start.
+fn record(site: &Site, member: usize) -> Recovered {
+    serde_json::from_slice(&fs::read(site.data(member).join("member/RECOVERED")).unwrap()).unwrap()
+}
+
+#[test]
+fn in_place_restore_records_its_source_and_warns_only_of_another_cluster() {
+    let mut site = Site::new(1, &[NO_HEALTH_CHECK]);
+    let (store, file) = (site.path("backups"), site.path("snapshot.db").display().to_string());
+    fs::create_dir(&store).unwrap();
+    site.start(0, &[&format!("--backup-url={}", store.display())]);
+    put(&site, 0, "v");
+    site.ctl(0, &format!("snapshot save {file}")).unwrap();
+    // Only the member's data knows of this one.
+    let learner = site.add_machine();
+    site.ctl(0, &format!("member add m1 --learner --peer-urls {}", site.peer_url(learner)))
+        .unwrap();
+    let list = format!("--initial-cluster=m0={},m1={}", site.peer_url(0), site.peer_url(learner));
+    site.start(learner, &["--initial-cluster-state=existing", &list]);
+    site.wait_until(0, "the learner has started", || {
+        site.ctl(0, "member list").is_ok_and(|rows| !rows.contains("unstarted"))
+    });
+    site.kill(learner);
+    back_up(&site, 0);
+    site.stop(0);
+
+    let warns = |site: &Site| {
+        let output = succeeds(site, 0, &format!("{RESTORE} --to-revision=2"), "only member");
+        output.contains("ANOTHER CLUSTER")
+    };
+    let own = site.path("own");
+    assert!(Command::new("cp").arg("-a").args([&site.data(0), &own]).status().unwrap().success());
+    succeeds(&site, 0, &format!("{RESTORE} {file}"), "only member");
+    let Recovered { source, former_peers, .. } = record(&site, 0);
+    assert_eq!((source.revision, source.committed_revision), (2, 2));
+    assert!(former_peers.iter().any(|(_, urls)| *urls == [site.peer_url(learner)]));
+    assert!(warns(&site));
+
+    site.lose_data(0);
+    fs::rename(own, site.data(0)).unwrap();
+    assert!(!warns(&site));
+    site.lose_data(0);
+    assert!(!succeeds(&site, 0, RESTORE, "only member").contains("ANOTHER CLUSTER"));
+    assert!(record(&site, 0).source.term.is_some());
+}
+
+#[test]
+fn in_place_restore_on_a_retired_machine_ignores_the_cluster_that_has_removed_it() {
+    let mut site = Site::running(2, &[NO_HEALTH_CHECK]);
+    let file = site.path("snapshot.db").display().to_string();
+    site.ctl(0, &format!("snapshot save {file}")).unwrap();
+    site.ctl(0, "move-leader m0 --cluster").unwrap();
+    site.ctl(0, "member remove m1").unwrap();
+    site.lose_data(1);
+    let absent = site.add_machine();
+    let list = format!("--initial-cluster=m1={},m2={}", site.peer_url(1), site.peer_url(absent));
+    add_to_unit(&site, 1, &list);
+    succeeds(&site, 1, &format!("{RESTORE} {file}"), "only member");
+}
+
+#[test]
+fn in_place_reset_refuses_to_keep_the_wal_where_etcd_would_delete_it() {
+    if !embed::are_there_or_skip() {
+        return;
+    }
+    if !rustix::process::geteuid().is_root() {
+        return testenv::skip("root", "only root can make a mount point");
+    }
+    let mut site = Site::new(3, &[NO_HEALTH_CHECK]);
+    let wal = site.path("wal").display().to_string();
+    let real = embed::find("3.6").unwrap();
+    site.start_program(0, &real, &[&format!("--wal-dir={wal}")], &[]);
+    (1..3).for_each(|member| site.start(member, &[]));
+    put(&site, 0, "v");
+    site.kill(0);
+    put(&site, 1, "later");
+    add_to_unit(&site, 0, "--initial-cluster-state=existing");
+
+    let etcdutl = site.utl_command(0);
+    let mut command = Command::new("unshare");
+    command.args(["--mount", "sh", "-c", r#"mount --bind "$0" "$0" && exec "$@""#, &wal]);
+    command.arg(etcdutl.get_program()).args(etcdutl.get_args());
+    let output =
+        command.args(RESET.split(' ')).arg("--skip-revision-check").timed_output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("etcd deletes all in that directory"), "{output:?}");
+    assert!(kept(&site, 0).is_empty());
+    succeeds(&site, 0, &format!("{RESET} --skip-revision-check"), "added by hand");
 }
 
 #[test]

@@ -311,6 +311,9 @@ fn clone_and_twin_get_their_own_timeline_and_are_reported() {
 fn unmounted_store_and_wrong_clock_are_reported_and_backups_resume() {
     let mut world = cluster(1, true);
     world.run_for(2 * INTERVAL);
+    // doctor finds members with separate stores by these.
+    let marker = world.members[0].backups.marker().unwrap();
+    assert!(world.members.iter().all(|member| member.backups.markers().contains(&marker)));
     world.unmounted_until = world.now.0 + 2 * INTERVAL;
     world.run_for(2 * INTERVAL - TICK);
     assert!(world.has_problem(Problem::StoreMissing) && world.has_problem(Problem::Log));

@@ -1,0 +1,167 @@
+//! The apply stage with its committer. The test decides when a job runs.
+
+use proto::etcdserverpb::internal_raft_request::Request as Op;
+use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
+use proto::raftpb;
+
+use super::*;
+use crate::commit::{self, Committer};
+use crate::node;
+use crate::testing::{Files, Frozen};
+
+/// The puts of [`Member::with_garbage`].
+const PUTS: u64 = 200;
+const VALUE_BYTES: usize = 10_000;
+
+struct Member {
+    stage: ApplyStage<()>,
+    committer: Committer,
+    output: Output<()>,
+    last_index: u64,
+}
+
+impl Member {
+    fn new() -> Self {
+        let Files { dir, snap, writer, wal, volumes } = Files::new();
+        let committer = Committer::new(writer.reader(), snap, volumes.clone(), 0);
+        let options = machine::Options::new(0, machine::Version::EMULATED[0]);
+        let (machine, _) = Machine::open(options, writer, &raftpb::Snapshot::default()).unwrap();
+        let policy = Policy {
+            commit_interval: Duration::ZERO,
+            short_commit_interval: Duration::ZERO,
+            commit_ops: u64::MAX,
+            commit_bytes: u64::MAX,
+            backlog_bytes: u64::MAX,
+            snapshot_count: u64::MAX,
+            snapshot_bytes: u64::MAX,
+            // The clock stands still, so a compaction that keeps its pace never ends.
+            compaction_batch: 8,
+            compaction_pause: Duration::from_secs(1),
+            quota_percent: 90,
+            lease_extension: Duration::ZERO,
+            request_timeout: Duration::from_secs(5),
+        };
+        let stage = ApplyStage::new(machine, policy, volumes, dir, 0, &wal, None);
+        Self { stage, committer, output: Output::default(), last_index: 0 }
+    }
+
+    /// A follower with many revisions of one key. Its quota is this percentage of their size.
+    fn with_garbage(quota_percent: u64) -> Self {
+        let mut member = Self::new();
+        member.push((0..PUTS).map(|_| put(VALUE_BYTES)));
+        member.run_with_jobs();
+        let bytes = member.used_bytes() * quota_percent / 100;
+        member.stage.machine.set_quota(machine::Quota::from_flag(bytes.cast_signed()));
+        member
+    }
+
+    fn push(&mut self, ops: impl IntoIterator<Item = Op>) {
+        let mut entries = Vec::new();
+        for op in ops {
+            self.last_index += 1;
+            let request = InternalRaftRequest { request: Some(op), ..Default::default() };
+            let entry = raft::Entry::normal(request.encode_to_vec().into());
+            let entry = raft::Entry { index: LogIndex(self.last_index), term: Term(2), ..entry };
+            entries.push(raft_driver::Committed { entry, request: None });
+        }
+        let index = LogIndex(self.last_index);
+        let done = raft::Applied { index, encoded_bytes: 0, payload_bytes: 0 };
+        self.stage.push(Order::Apply(raft_driver::Apply { entries, done }));
+    }
+
+    /// Takes all orders that need not wait for the committer.
+    fn run(&mut self) {
+        while self.stage.step(&mut Frozen, &mut self.output).unwrap() {}
+    }
+
+    fn run_with_jobs(&mut self) {
+        loop {
+            self.run();
+            self.stage.run_due_work(&mut Frozen, &mut self.output).unwrap();
+            let Some(job) = self.output.jobs.pop() else { return };
+            let mut effects = Vec::new();
+            self.committer.run(job, &mut Frozen, &mut effects).unwrap();
+            for effect in effects {
+                if let commit::Effect::Node(node::Input::Apply(request)) = effect {
+                    self.stage.push(Order::Request(request));
+                }
+            }
+        }
+    }
+
+    fn unapplied(&self) -> u64 {
+        self.last_index - self.stage.machine.applied()
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.stage.backend.used_when_committed()
+    }
+}
+
+fn put(bytes: usize) -> Op {
+    Op::Put(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() })
+}
+
+fn compaction() -> Op {
+    Op::Compaction(CompactionRequest { revision: PUTS.cast_signed(), physical: false })
+}
+
+#[test]
+fn follower_near_its_quota_stops_within_a_batch_until_its_compaction_has_freed_the_pages() {
+    let mut member = Member::with_garbage(105);
+    // It checks its size after a hundredth of the quota.
+    member.push([compaction(), put(200), put(3 * VALUE_BYTES), put(1), put(1)]);
+    member.run();
+    assert_eq!(member.unapplied(), 2);
+
+    let before = member.used_bytes();
+    member.run_with_jobs();
+    assert_eq!(member.unapplied(), 0);
+    assert!(member.used_bytes() < before * 95 / 100, "{} of {before}", member.used_bytes());
+}
+
+#[test]
+fn follower_that_begins_to_wait_ends_the_pause_of_its_compaction() {
+    let mut member = Member::with_garbage(105);
+    member.push([compaction()]);
+    member.run_with_jobs();
+    assert!(member.stage.compactions.revisions().is_some());
+    member.push([put(1)]);
+    member.run_with_jobs();
+    assert_eq!(member.unapplied(), 0);
+}
+
+#[test]
+fn leader_and_follower_with_room_do_not_wait_for_a_compaction() {
+    for (quota_percent, term) in [(105, Some(Term(2))), (120, None)] {
+        let mut member = Member::with_garbage(quota_percent);
+        member.stage.push(Order::Leadership(term));
+        member.push([compaction()]);
+        member.push([put(1)]);
+        member.run();
+        assert_eq!(member.unapplied(), 0, "{quota_percent} %");
+    }
+}
+
+#[test]
+fn stop_does_not_wait_for_a_compaction() {
+    let mut member = Member::with_garbage(105);
+    member.push([compaction()]);
+    member.push([put(1)]);
+    member.stage.push(Order::Stop);
+    member.run();
+    assert!(member.stage.is_stopping && member.unapplied() == 1);
+}
+
+#[test]
+fn raft_is_not_told_again_of_a_conf_change_that_is_replayed() {
+    let founders = [("a".to_owned(), vec!["http://a:2380".to_owned()])];
+    let change = machine::bootstrap::Founding::new(founders, "token").entries().remove(0);
+    let entry = raft::codec::entry_from_proto(change).unwrap();
+    for (source, inputs) in [(Source::Raft, 1), (Source::Replay, 0)] {
+        let Member { mut stage, mut output, .. } = Member::new();
+        let entries = vec![raft_driver::Committed { entry: entry.clone(), request: None }];
+        stage.apply(entries, source, &mut Frozen, &mut output).unwrap();
+        assert_eq!(output.inputs.len(), inputs, "{source:?}");
+    }
+}
