@@ -115,7 +115,9 @@ impl WriteTx {
         let Some(writer) = writer.as_deref_mut() else { return Ok(stats) };
         let (spill_begin, high_water) = (now(), writer.allocator.high_water());
         // From here on the record of free pages changes. It matches the file again only when the commit is complete or undone.
-        let spilled = draft.spill(&mut writer.allocator, *tx, db.options().sync_freelist);
+        let is_in_use = |page| db.in_use().contains(page);
+        let spilled =
+            draft.spill(&mut writer.allocator, is_in_use, *tx, db.options().sync_freelist);
         let spilled = spilled.inspect_err(|_| db.poison())?;
         stats.nodes_split = spilled.nodes_split;
         let spilled_at = now();

@@ -92,10 +92,11 @@ struct SpillContext<'a> {
 }
 
 impl Draft {
-    /// Splits all changed nodes and allocates their pages.
+    /// Splits all changed nodes and allocates their pages. `is_in_use` tells the pages of the state that the transaction began with.
     pub(super) fn spill(
         &mut self,
         allocator: &mut PageAllocator,
+        is_in_use: impl Fn(u64) -> bool,
         tx: TxId,
         sync_freelist: bool,
     ) -> Result<Spilled, Error> {
@@ -117,6 +118,10 @@ impl Draft {
         let (freed, mut digest) =
             (std::mem::take(&mut self.freed), base.digest.unwrap_or_default());
         for &run in &freed {
+            // The length of a run comes from its page's header. The allocator cannot tell a page that it has just handed out.
+            if let Some(page) = run.range().find(|page| !is_in_use(*page)) {
+                return Err(self.corrupt(Damage::new(PageId(page), "page is freed twice")));
+            }
             allocator.free(run, tx).map_err(|damage| self.corrupt(damage))?;
             self.checksum_as_read(run.start).into_iter().for_each(|old| digest.remove(old));
         }

@@ -150,3 +150,24 @@ fn stored_digest_never_changes() {
         [73, 7, 81, 241, 199, 54, 134, 19, 36, 149, 139, 247, 153, 220, 80, 192]
     );
 }
+
+#[test]
+fn damaged_length_of_a_page_in_the_last_copy_fails_commits_without_a_panic() {
+    let mut refusals = 0;
+    for commits in 0..40_u8 {
+        let folder = tempfile::tempdir().unwrap();
+        let dir = RealDir::open(folder.path()).unwrap();
+        let options = Options { page_size: 1024, sync: false, ..Options::default() };
+        let db = Db::open(&dir, "db", &options).unwrap();
+        (0..commits).for_each(|key| put(&db, b"key", &[key], &[key; 300]).unwrap());
+        db.read().set_last_copy(true);
+        let file = content(&dir);
+        let number = |at: usize| u64::from_le_bytes(file[at..at + 8].try_into().unwrap());
+        let (_, root) = (number(64), number(32)).max((number(1024 + 64), number(1024 + 32)));
+        // The overflow count of the root page.
+        overwrite(&dir, usize::try_from(root).unwrap() * 1024 + 12, &[1]);
+        let failure = (100..120).find_map(|key| put(&db, b"key", &[key], &[key; 300]).err());
+        refusals += usize::from(matches!(failure, Some(Error::Corrupt { .. })));
+    }
+    assert!(refusals > 0);
+}
