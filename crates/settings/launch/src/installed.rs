@@ -319,10 +319,9 @@ fn member_units(host: &Host) -> Vec<PathBuf> {
                     .any(|word| word.starts_with("--initial-") || word.starts_with("--listen-"));
             (launch.is_direct || is_container) && !launch.is_proxy
         };
-        // Any other link is an alias, such as Debian's etcd2.service.
-        if (!unit.is_symlink() || name.contains('@'))
-            && read_launch(&unit, None).is_ok_and(runs_member)
-        {
+        // Such as Debian's etcd2.service. `systemctl link` keeps the name.
+        let is_alias = unit.read_link().is_ok_and(|target| !target.ends_with(&name));
+        if (!is_alias || name.contains('@')) && read_launch(&unit, None).is_ok_and(runs_member) {
             units.push(unit);
         }
     }

@@ -108,6 +108,7 @@ fn second_unit_counts_only_if_it_runs_a_member() {
         (&[(OTHER, second)][..], true),
         (&[(OTHER, container), (OTHER_ENABLED, "")], true),
         (&[(TEMPLATE, second), (INSTANCE, &format!("-> {TEMPLATE}"))], true),
+        (&[("/opt/etcd-events.service", second), (OTHER, "-> /opt/etcd-events.service")], true),
         (&[(TEMPLATE, second)], false),
         (&[(OTHER, container)], false),
         (&[(OTHER, client), (OTHER_ENABLED, "")], false),
