@@ -127,8 +127,8 @@ pub struct Policy {
     pub compaction_batch: usize,
     /// See `compaction_batch`.
     pub compaction_pause: Duration,
-    /// Percentage of the quota above which a follower waits for its compactions.
-    pub quota_percent: u64,
+    /// Percentage of the room below its quota that a follower may fill while it compacts.
+    pub room_percent: u64,
     /// Time that a new leader adds to every lease: an election timeout, for the renewals that got lost on the way.
     pub lease_extension: Duration,
     /// Longest time for which the answer of a request over the quota waits for the alarm.
@@ -223,6 +223,8 @@ pub struct ApplyStage<W> {
     /// When the due work last looked for a job.
     jobs_checked: Duration,
     compactions: compaction::Scheduler,
+    /// The size in use when the oldest unfinished compaction began.
+    bytes_before_compaction: u64,
     pace: Pace,
     /// The rows of the last received database, until it is installed.
     download: Option<(LogIndex, Box<mvcc::Loader>)>,
@@ -255,6 +257,7 @@ impl<W> ApplyStage<W> {
         let alarms =
             SpaceAlarms::load(Arc::clone(&member_dir), machine.writer().consistent().index);
         Self {
+            bytes_before_compaction: machine.database().reader().used_when_committed(),
             backend: machine.database().reader(),
             repair: Repair::new(&mut machine, member_dir, wal),
             pace: Pace::new(machine.applied()),
@@ -459,6 +462,9 @@ impl<W> ApplyStage<W> {
                     Effect::EmptyEntry => self.count_leases(entry.term, env),
                     Effect::Compact(compaction) => {
                         tracing::info!(revision = compaction.revision(), "compact tree index");
+                        if !self.compactions.has_pages_to_free() {
+                            self.bytes_before_compaction = self.backend.used_when_committed();
+                        }
                         self.compactions.push(compaction);
                         // etcd commits at once, so that a crash goes on with the compaction.
                         self.is_commit_wanted = true;

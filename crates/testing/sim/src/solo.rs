@@ -254,7 +254,7 @@ impl Solo {
             snapshot_bytes: settings.snapshot_bytes,
             compaction_batch: settings.compaction_batch,
             compaction_pause: Duration::ZERO,
-            quota_percent: 100,
+            room_percent: 100,
             lease_extension: Duration::from_secs(1),
             request_timeout: Duration::from_secs(5),
         };

@@ -1,8 +1,12 @@
 //! A follower near its quota waits for its compactions.
 //!
 //! A follower that catches up applies entries much faster than the leader did, so its compactions fall behind. It would then hold
-//! more revisions than the leader ever has, and raise the NOSPACE alarm for the whole cluster. So above [`Policy::quota_percent`] it applies
-//! nothing until the pages of its compactions are free. They run without pauses and without their hash meanwhile.
+//! more revisions than the leader ever has, and raise the NOSPACE alarm for the whole cluster. So while it compacts, it may fill only
+//! [`Policy::room_percent`] of the room that it had when the compaction began. Beyond that, it applies nothing until the pages of its
+//! compactions are free. They run without pauses and without their hash meanwhile.
+//!
+//! Example: with 50 %, a follower that begins at 92 % of its quota waits at 96 %. One that keeps up with the leader grows no faster than
+//! the leader, so it waits only if the cluster is about to reach its quota.
 //!
 //! A leader never waits: its entries arrive at the pace of the clients, and it reaches its quota as in etcd.
 
@@ -17,15 +21,16 @@ impl<W> ApplyStage<W> {
     /// Returns the size above which this member waits for its compactions, if there is one.
     fn follower_bytes_max(&self) -> Option<u64> {
         let quota = self.machine.quota().limit_bytes().filter(|_| self.leader_term.is_none())?;
-        Some(quota / 100 * self.policy.quota_percent)
+        // Above the quota, waiting prevents no alarm.
+        let room = quota.checked_sub(self.bytes_before_compaction)?;
+        Some(self.bytes_before_compaction + room / 100 * self.policy.room_percent)
     }
 
     /// Returns whether the next order is a batch of entries that has to wait for a compaction.
     pub(super) fn waits_for_compaction(&self) -> bool {
-        // A defragmentation or a full volume holds up the compaction for too long.
-        let frees_space = self.compactions.has_pages_to_free()
-            && !self.defrag.suspends_compaction()
-            && self.disk_space.commit_retry_at.is_none();
+        // A full volume may hold up the compaction for good.
+        let frees_space =
+            self.compactions.has_pages_to_free() && self.disk_space.commit_retry_at.is_none();
         frees_space
             && matches!(self.orders.front(), Some(Order::Apply(_)))
             && self.follower_bytes_max().is_some_and(|max| self.backend.used_when_committed() > max)

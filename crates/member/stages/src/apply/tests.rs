@@ -37,7 +37,7 @@ impl Member {
             // The clock stands still, so a compaction that keeps its pace never ends.
             compaction_batch: 8,
             compaction_pause: Duration::from_secs(1),
-            quota_percent: 90,
+            room_percent: 50,
             lease_extension: Duration::ZERO,
             request_timeout: Duration::from_secs(5),
         };
@@ -102,52 +102,94 @@ fn put(bytes: usize) -> Op {
     Op::Put(PutRequest { key: "k".into(), value: vec![0; bytes].into(), ..PutRequest::default() })
 }
 
-fn compaction() -> Op {
-    Op::Compaction(CompactionRequest { revision: PUTS.cast_signed(), physical: false })
+fn compaction(revision: u64) -> Op {
+    Op::Compaction(CompactionRequest { revision: revision.cast_signed(), physical: false })
+}
+
+/// More than half of the room at 105 %.
+fn large_put() -> Op {
+    put(7 * VALUE_BYTES)
 }
 
 #[test]
-fn follower_near_its_quota_stops_within_a_batch_until_its_compaction_has_freed_the_pages() {
+fn follower_stops_within_a_batch_at_half_of_its_room_until_its_compaction_has_freed_pages() {
     let mut member = Member::with_garbage(105);
-    // It checks its size after a hundredth of the quota.
-    member.push([compaction(), put(200), put(3 * VALUE_BYTES), put(1), put(1)]);
+    // It checks its size after a hundredth of its limit.
+    member.push([
+        compaction(PUTS),
+        put(4 * VALUE_BYTES),
+        put(15_000),
+        put(200),
+        put(VALUE_BYTES),
+        put(1),
+    ]);
     member.run();
-    assert_eq!(member.unapplied(), 2);
+    assert_eq!(member.unapplied(), 1);
 
     let before = member.used_bytes();
     member.run_with_jobs();
     assert_eq!(member.unapplied(), 0);
-    assert!(member.used_bytes() < before * 95 / 100, "{} of {before}", member.used_bytes());
+    assert!(member.used_bytes() < before, "{} of {before}", member.used_bytes());
+}
+
+#[test]
+fn second_compaction_gives_a_follower_no_more_room() {
+    let mut member = Member::with_garbage(105);
+    member.push([
+        compaction(10),
+        put(3 * VALUE_BYTES),
+        compaction(20),
+        put(3 * VALUE_BYTES),
+        put(1),
+    ]);
+    member.run();
+    assert_eq!(member.unapplied(), 1);
 }
 
 #[test]
 fn follower_that_begins_to_wait_ends_the_pause_of_its_compaction() {
     let mut member = Member::with_garbage(105);
-    member.push([compaction()]);
+    member.push([compaction(PUTS)]);
     member.run_with_jobs();
-    assert!(member.stage.compactions.revisions().is_some());
-    member.push([put(1)]);
+    assert!(member.stage.is_compacting());
+    member.push([large_put(), put(1)]);
     member.run_with_jobs();
     assert_eq!(member.unapplied(), 0);
 }
 
 #[test]
-fn leader_and_follower_with_room_do_not_wait_for_a_compaction() {
-    for (quota_percent, term) in [(105, Some(Term(2))), (120, None)] {
+fn follower_waits_although_a_defragmentation_holds_up_its_compaction() {
+    let mut member = Member::with_garbage(105);
+    member.stage.push(Order::Request(Request::Defragment(())));
+    member.run();
+    member.stage.run_due_work(&mut Frozen, &mut member.output).unwrap();
+    assert!(member.stage.defrag.suspends_compaction());
+    member.push([compaction(PUTS), large_put(), put(1)]);
+    member.run();
+    assert_eq!(member.unapplied(), 1);
+    member.run_with_jobs();
+    assert_eq!(member.unapplied(), 0);
+}
+
+#[test]
+fn only_a_follower_that_grows_towards_its_quota_waits() {
+    for (quota_percent, term, bytes) in [
+        (105, Some(Term(2)), 7 * VALUE_BYTES),
+        (105, None, 3 * VALUE_BYTES),
+        (120, None, 7 * VALUE_BYTES),
+    ] {
         let mut member = Member::with_garbage(quota_percent);
         member.stage.push(Order::Leadership(term));
-        member.push([compaction()]);
-        member.push([put(1)]);
+        member.push([compaction(PUTS), put(bytes), put(1)]);
         member.run();
-        assert_eq!(member.unapplied(), 0, "{quota_percent} %");
+        assert_eq!(member.unapplied(), 0, "{quota_percent} %, {bytes} bytes");
     }
 }
 
 #[test]
 fn stop_does_not_wait_for_a_compaction() {
     let mut member = Member::with_garbage(105);
-    member.push([compaction()]);
-    member.push([put(1)]);
+    member.push([compaction(PUTS), large_put(), put(1)]);
     member.stage.push(Order::Stop);
     member.run();
     assert!(member.stage.is_stopping && member.unapplied() == 1);

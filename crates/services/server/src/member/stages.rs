@@ -438,7 +438,7 @@ fn new_node_loop(
         snapshot_bytes: snapshot_bytes(config.max_wals, limits),
         compaction_batch: config.compaction_batch_limit,
         compaction_pause: config.compaction_sleep,
-        quota_percent: 90,
+        room_percent: 50,
         lease_extension: config.election,
         request_timeout: config.request_timeout(),
     };

@@ -264,7 +264,7 @@ impl Node {
             snapshot_bytes: if keeps_log { WITHOUT_LIMIT } else { 3 * env.swarm.segment_bytes },
             compaction_batch: env.swarm.compaction_batch,
             compaction_pause: COMPACTION_PAUSE,
-            quota_percent: if env.swarm.is_near_quota { 0 } else { 100 },
+            room_percent: if env.swarm.is_near_quota { 0 } else { 100 },
             lease_extension: election,
             request_timeout: 5 * election,
         };
