@@ -676,6 +676,11 @@ fn recover_points_to_later_backups_and_doctor_does_not_advise_to_delete_them() {
         report.contains("ARE MISSING") && report.contains("they reach revision 3 "),
         "{report}"
     );
+    // Only what the result lacks counts as lost.
+    let json = etcdutl(&format!("recover {} --dry-run -w json", path("behind")));
+    let json: serde_json::Value = serde_json::from_str(&json).unwrap();
+    let first_lost = json["index"].as_u64().unwrap() + 1;
+    assert!(report.contains(&format!("Entries {first_lost} to ")), "{report}");
     let member = site.start("recovered", &[]);
     reach(&member, "retcd_backup_problem{kind=\"other_cluster\"}", 1.0);
     let mut doctor = Command::new(&site.ours.etcdctl);

@@ -107,3 +107,24 @@ async fn auth_revision_is_the_same_after_a_restart() {
         member.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grant_takes_a_revocation_only_to_lower_a_permission_that_shares_its_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+    let mut client = AuthClient::new(routes);
+    client.role_add(AuthRoleAddRequest { name: "r".to_owned() }).await.unwrap();
+    let (read, both) = (permission::Type::Read, permission::Type::Readwrite);
+    // Each entry that is applied raises the auth revision by one.
+    for (kind, range_end, entries) in [(read, "", 1), (both, "", 1), (both, "b", 1), (read, "b", 2)]
+    {
+        let before = client.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
+        let perm =
+            Permission { perm_type: kind.into(), key: "a".into(), range_end: range_end.into() };
+        let request = AuthRoleGrantPermissionRequest { name: "r".to_owned(), perm: Some(perm) };
+        client.role_grant_permission(request).await.unwrap();
+        let after = client.auth_status(AuthStatusRequest {}).await.unwrap().into_inner();
+        assert_eq!(after.auth_revision - before.auth_revision, entries, "{kind:?} {range_end}");
+    }
+    member.stop().await;
+}

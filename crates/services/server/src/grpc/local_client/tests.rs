@@ -129,6 +129,7 @@ async fn lock_passes_to_waiting_clients_in_their_order() {
     // A lock without a lease gets a new one of 60 seconds.
     let key = server.lock("", 0).await.unwrap().key;
     let id = i64::from_str_radix(std::str::from_utf8(&key[1..]).unwrap(), 16).unwrap();
+    flush(&server).await;
     let request = LeaseTimeToLiveRequest { id, keys: true };
     let lease = LeaseClient::new(server.services.clone()).lease_time_to_live(request).await;
     let lease = lease.unwrap().into_inner();
@@ -225,6 +226,47 @@ async fn repeated_call_queues_again_when_the_cancelled_one_deletes_their_key() {
     queue(&server, &mut repeated, &["n/1234", "n/ff"]).await;
     server.unlock(b"n/1234").await.unwrap();
     assert_eq!(repeated.await.unwrap().key, "n/ff");
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_call_ends_like_the_first_when_their_lease_is_revoked() {
+    let server = Server::start().await;
+    server.lock("n", 0x1234).await.unwrap();
+    let mut first = Box::pin(server.lock("n", 0xff));
+    queue(&server, &mut first, &["n/1234", "n/ff"]).await;
+    let mut repeated = Box::pin(server.lock("n", 0xff));
+    assert!(tokio::time::timeout(Duration::from_millis(200), &mut repeated).await.is_err());
+    flush(&server).await;
+    let revoke = LeaseRevokeRequest { id: 0xff };
+    LeaseClient::new(server.services.clone()).lease_revoke(revoke).await.unwrap();
+    for call in [first, repeated] {
+        assert_eq!(shown(call.await), "Unknown mutex: session is expired");
+    }
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiter_notices_an_unlock_between_any_two_of_its_steps_even_after_a_compaction() {
+    let server = Server::start().await;
+    for (steps, compacts) in (1..8).flat_map(|steps| [(steps, false), (steps, true)]) {
+        server.lock("n", 0x1234).await.unwrap();
+        let mut waiting = Box::pin(server.lock("n", 0xff));
+        for _ in 0..steps {
+            assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());
+            flush(&server).await;
+        }
+        server.unlock(b"n/1234").await.unwrap();
+        if compacts {
+            let revision = revision_of(server.lock("other", 3).await.unwrap().header.as_ref());
+            let request = proto::etcdserverpb::CompactionRequest { revision, physical: true };
+            KvClient::new(server.services.clone()).compact(request).await.unwrap();
+            server.unlock(b"other/3").await.unwrap();
+        }
+        let locked = tokio::time::timeout(Duration::from_secs(30), waiting).await;
+        assert_eq!(shown(locked.unwrap()), "ok", "{steps} steps, {compacts}");
+        server.unlock(b"n/ff").await.unwrap();
+    }
     server.member.stop().await;
 }
 
