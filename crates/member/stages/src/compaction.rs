@@ -195,6 +195,15 @@ impl Scheduler {
 mod tests {
     use super::*;
 
+    #[test]
+    fn pages_of_a_finished_compaction_are_free_after_its_commits() {
+        let mut scheduler = Scheduler { commits_until_free: 2, ..Scheduler::new(None) };
+        for expected in [true, true, false] {
+            assert_eq!(scheduler.has_pages_to_free(), expected);
+            scheduler.commit_ended();
+        }
+    }
+
     const PACE: (usize, Duration) = (200, Duration::from_millis(2));
 
     fn scheduler() -> Scheduler {

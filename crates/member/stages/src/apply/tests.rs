@@ -148,11 +148,11 @@ fn second_compaction_gives_a_follower_no_more_room() {
 
 #[test]
 fn follower_that_begins_to_wait_ends_the_pause_of_its_compaction() {
-    let mut member = Member::with_garbage(105);
+    let mut member = Member::with_garbage(120);
     member.push([compaction(PUTS)]);
     member.run_with_jobs();
     assert!(member.stage.is_compacting());
-    member.push([large_put(), put(1)]);
+    member.push([put(38 * VALUE_BYTES), put(1)]);
     member.run_with_jobs();
     assert_eq!(member.unapplied(), 0);
 }

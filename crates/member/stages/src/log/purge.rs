@@ -226,6 +226,9 @@ mod tests {
         };
         let mut purger = Purger::new(files, &wal, Duration::ZERO);
         let before = volumes.wal_serves_after();
+        purger.segment_began();
+        purger.run(&wal, &mut Frozen).unwrap();
+        assert_eq!(volumes.wal_serves_after(), before, "nothing was purged");
         wal.release_to(5);
         purger.snapshot_recorded(5);
         purger.run(&wal, &mut Frozen).unwrap();

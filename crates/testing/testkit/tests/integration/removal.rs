@@ -122,3 +122,19 @@ fn data_in_which_etcd_has_removed_the_last_voter_starts_and_can_be_recovered() {
         site.stop(0);
     }
 }
+
+/// The record of the removal has replaced the one that says that the learner promotes itself.
+#[test]
+fn learner_with_a_wrong_removal_record_of_0_4_is_promoted() {
+    let mut site = Site::running(1, &[NO_HEALTH_CHECK]);
+    let learner = site.add_machine();
+    let url = site.peer_url(learner);
+    site.ctl(0, &format!("member add m1 --learner --peer-urls {url}")).unwrap();
+    let list = format!("--initial-cluster=m0={},m1={url}", site.peer_url(0));
+    site.start(learner, &[&list, "--initial-cluster-state=existing"]);
+    site.wait_for_log(learner, "ready to serve client requests");
+    site.stop(learner);
+    fs::write(record(&site, learner), r#"{"state":"removed"}"#).unwrap();
+    site.start(learner, &[&list, "--auto-join"]);
+    site.wait_for_voters(0, 2);
+}

@@ -191,6 +191,7 @@ fn line_that_systemd_ignores_in_an_environment_file_is_a_doubt() {
     let unit = format!("{USED} $MORE\nEnvironmentFile=ROOT/settings");
     for (settings, doubts) in [
         ("ETCD_NAME=a\nMORE=\"--auto-tls \\\n--peer-auto-tls\"", 0),
+        ("ETCD_NAME=a", 0),
         ("ETCD_NAME=a\n--auto-tls", 1),
         ("ETCD_NAME=a\nETCD_AUTO_TLS true", 1),
     ] {
