@@ -225,3 +225,19 @@ async fn wait_until_all_expire(server: &Server) {
     };
     timeout(testenv::TIMEOUT, expired).await.unwrap();
 }
+
+#[test]
+fn generated_id_keeps_all_bits_but_the_sign_and_is_never_0() {
+    assert_eq!([0, 7, 1 << 63, (1 << 63) + 7].map(positive_id), [1, 7, 1, 7]);
+}
+
+#[tokio::test]
+async fn grant_of_an_id_that_the_client_has_chosen_fails_if_it_is_taken() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, _) = unconnected::start(unconnected::config(dir.path())).await;
+    let server = unconnected::server(&member);
+    let request = LeaseGrantRequest { id: 7, ttl: 100 };
+    assert_eq!(grant(server, Credentials::default(), request).await.unwrap().id, 7);
+    grant(server, Credentials::default(), request).await.unwrap_err();
+    member.stop().await;
+}
