@@ -35,7 +35,7 @@ pub(crate) struct Arguments {
     /// A server to test instead of ours. A Go etcd shows which failures are not ours.
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Repeats a test that fails, in turns with etcd, and accepts the failure unless ours are clearly more frequent.
+    /// Reruns a failed test with both servers. It counts as failed only if ours fails clearly more often than etcd.
     #[arg(long)]
     beside_etcd: bool,
     /// Directory with an etcdctl and an etcdutl to test too, in place of the suite's own.

@@ -5,8 +5,8 @@
 //! [`Policy::room_percent`] of the room that it had when the compaction began. Beyond that, it applies nothing until the pages of its
 //! compactions are free. They run without pauses and without their hash meanwhile.
 //!
-//! Example: with 50 %, a follower that begins at 92 % of its quota waits at 96 %. One that keeps up with the leader grows no faster than
-//! the leader, so it waits only if the cluster is about to reach its quota.
+//! Example: with 50 %, a follower that begins at 92 % of its quota waits at 96 %. The pages that the compaction itself rewrites count too,
+//! so within about 25 MB of its quota even a follower that keeps up may wait.
 //!
 //! A leader never waits: its entries arrive at the pace of the clients, and it reaches its quota as in etcd.
 

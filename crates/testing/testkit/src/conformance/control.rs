@@ -1,6 +1,6 @@
 //! Decides whether a test with deadlines has failed because of the server, or because of the machine.
 //!
-//! One slow sync of the disk fails such a test with any server. So after a failure, etcd and the server under test take turns.
+//! A slow fsync can fail such a test with any server. So a failed test is rerun, alternating between etcd and the server under test.
 
 use anyhow::Result;
 
