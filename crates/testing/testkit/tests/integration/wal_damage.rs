@@ -137,7 +137,9 @@ fn running_member_replaces_a_damaged_snap_file() {
     };
     let damaged = snaps().max().unwrap();
     fs::write(&damaged, "damaged").unwrap();
-    site.wait_until(0, "a new snapshot", || snaps().any(|path| path > damaged));
+    // A start can use the new file only once the WAL has its record, which comes after a sync.
+    site.wait_until(0, "it has healed again", || site.log(0).matches("healed the WAL").count() > 1);
+    assert!(snaps().any(|path| path > damaged));
     site.stop(0);
     site.start(0, &[]);
     site.wait_for_value(0, "v");
