@@ -458,6 +458,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn backslash_in_double_quotes_escapes_only_what_it_does_in_a_shell() {
+        assert_eq!(environment(r#"A="/a\b\"c\\d\$e""#)["A"], r#"/a\b"c\d$e"#);
+    }
+
+    #[test]
     fn packaged_unit_is_read_with_its_drop_ins_and_environment_files() {
         let folder = tempfile::tempdir().unwrap();
         let (unit, file) = (folder.path().join("etcd.service"), folder.path().join("settings"));

@@ -318,3 +318,9 @@ fn entry_data_shares_the_decoded_buffer() {
     let Body::Propose { entries } = decoded.body else { panic!("another kind") };
     assert!(range.contains(&entries[0].data.as_ptr()));
 }
+
+#[test]
+fn hard_state_keeps_its_term_vote_and_commit_index() {
+    let stored = pb::HardState { term: 1, vote: 2, commit: 3 };
+    assert_eq!(hard_state_to_proto(&hard_state_from_proto(&stored)), stored);
+}

@@ -94,6 +94,12 @@ fn room_ends_at_90_percent_of_the_quota() {
     assert!(has_room(899, Some(1000)) && !has_room(900, Some(1000)) && has_room(u64::MAX, None));
 }
 
+#[test]
+fn alarm_is_disarmed_only_with_room_in_the_quota_and_on_the_volume() {
+    assert!(may_disarm(899, Some(1000), true));
+    assert!(!may_disarm(900, Some(1000), true) && !may_disarm(899, Some(1000), false));
+}
+
 fn peer(wants_defrag: bool, is_defragmenting: bool) -> PeerStatus {
     PeerStatus::Known(MemberStatus { wants_defrag, is_defragmenting, ..MemberStatus::default() })
 }

@@ -72,6 +72,33 @@ fn damaged_value_gives_no_snapshot_or_defragmentation_until_it_is_accepted() {
 }
 
 #[test]
+fn only_the_only_voter_applies_entries_to_damaged_pages() {
+    for is_only_voter in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let (dir, mut writer) = filled(folder.path());
+        writer.reader().set_last_copy(true);
+        writer.set_only_voter(is_only_voter);
+        damage(&dir, VALUE, 0);
+        writer.reader().forget_verified();
+        assert_eq!(writer.view().row(row(2)).is_ok(), is_only_voter);
+    }
+}
+
+#[test]
+fn scrub_finds_a_damaged_value() {
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, writer) = filled(folder.path());
+    let pass = || -> Result<(), Error> {
+        let mut scrub = crate::Scrub::default();
+        while writer.reader().scrub(&mut scrub, 4096)?.is_some() {}
+        Ok(())
+    };
+    pass().unwrap();
+    damage(&dir, VALUE, 0);
+    assert!(pass().unwrap_err().is_damage());
+}
+
+#[test]
 fn defragmentation_of_the_last_copy_does_not_hide_damage_that_it_finds() {
     let folder = tempfile::tempdir().unwrap();
     let (dir, mut writer) = filled(folder.path());

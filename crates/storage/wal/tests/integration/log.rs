@@ -221,6 +221,19 @@ fn wal_staged_batches_share_one_write_and_one_sync() {
 }
 
 #[test]
+fn hard_state_that_is_staged_before_the_repair_goes_out_with_the_next_write() {
+    let disk = SimDisk::new();
+    append(&mut create(&disk), 1..=2);
+    let start = walpb::Snapshot::default();
+    let (mut unrepaired, _) = Wal::read_locked(&disk.dir(), "wal", &start, &SMALL, None).unwrap();
+    unrepaired.stage(&Batch { entries: &[], hard_state: Some(state(1, 1, 2)) });
+    let (mut log, _) = unrepaired.repair().unwrap();
+    log.append(&Batch { entries: &[entry(1, 3, 10)], hard_state: None }).unwrap();
+    drop(log);
+    assert_eq!(open(&disk).unwrap().1.hard_state, state(1, 1, 2));
+}
+
+#[test]
 fn wal_purge_removes_only_released_segments() {
     let disk = SimDisk::new();
     let mut log = create(&disk);

@@ -46,6 +46,23 @@ fn member_with_a_hole_in_its_wal_comes_back_only_under_a_new_id() {
 }
 
 #[test]
+fn removed_member_with_a_hole_in_its_wal_comes_back_only_with_permission() {
+    let mut site = Site::running(3, &[NO_HEALTH_CHECK]);
+    let ids = site.wait_for_voters(0, 3);
+    make_hole(&site, 2);
+    site.stop(2);
+    site.ctl(0, &format!("member remove {}", ids[2])).unwrap();
+    fs::write(site.data(2).join("member/auto-join"), r#"{"state":"removed"}"#).unwrap();
+    site.start(2, &["--auto-join"]);
+    site.wait_for_log(2, "the WAL is damaged or outdated");
+    assert!(!site.process(2).wait().unwrap().success());
+    assert!(site.data(2).join(SEGMENT).exists());
+    site.kill(2);
+    site.start(2, &["--auto-join", "--auto-join-after-removal"]);
+    site.wait_for_value(2, "v");
+}
+
+#[test]
 fn member_with_an_outdated_directory_comes_back_only_under_a_new_id() {
     let mut site = Site::running(3, &[NO_HEALTH_CHECK]);
     site.stop(2);
