@@ -235,8 +235,6 @@ pub struct Restart {
     pub lacked_database: bool,
     /// Whether a restore has written these files, and the member has not taken part in an election since.
     pub is_just_restored: bool,
-    /// Whether the WAL still has the segment that a restore has written.
-    pub has_restore_in_wal: bool,
     /// Whether no other member votes at the end of the log.
     pub is_only_voter: bool,
 }

@@ -106,7 +106,6 @@ struct Base {
     snapshot: raftpb::Snapshot,
     /// The entries up to the snapshot that the WAL still has, as [`wal::Terms::up_to`] returns them.
     older: Vec<(u64, u64)>,
-    has_restore_in_wal: bool,
     broken_snapshots: Vec<(String, String)>,
     ignored_damage: Vec<wal::Error>,
 }
@@ -119,8 +118,6 @@ impl Base {
                 true => Default::default(),
                 false => wal::scan_snapshots(&dirs.wal_parent, &dirs.wal_name)?,
             };
-        // No leader has term 1.
-        let has_restore_in_wal = valid.iter().any(|record| record.term == 1);
         let newest = wal::snap::find_newest(&dirs.snap, &valid)?;
         let mut snapshot = newest.loaded.map(|loaded| loaded.snapshot).unwrap_or_default();
         if !needs_file
@@ -133,13 +130,7 @@ impl Base {
             snapshot = raftpb::Snapshot { data: None, metadata };
         }
         let older = terms.up_to((snapshot.metadata.index, snapshot.metadata.term));
-        Ok(Self {
-            snapshot,
-            older,
-            has_restore_in_wal,
-            broken_snapshots: newest.broken,
-            ignored_damage,
-        })
+        Ok(Self { snapshot, older, broken_snapshots: newest.broken, ignored_damage })
     }
 }
 
@@ -157,7 +148,7 @@ struct Log {
 impl Log {
     /// Locks and reads the WAL. `applied` is the last entry in the database.
     fn read(dirs: &Dirs, options: &Options, base: Base, applied: u64) -> Result<Self, Error> {
-        let Base { snapshot, older, has_restore_in_wal, broken_snapshots, ignored_damage } = base;
+        let Base { snapshot, older, broken_snapshots, ignored_damage } = base;
         let start = wal_record(&snapshot);
         // The server has to see the last one again: it may have removed this member from the cluster.
         let last = applied.saturating_sub(1);
@@ -166,7 +157,7 @@ impl Log {
             Wal::read_locked(&dirs.wal_parent, &dirs.wal_name, &start, &options.wal, applied)?;
         let metadata = log_metadata(&recovered.metadata, dirs)?;
         let repairs = Repairs { wal, broken_snapshots, install: None, commits_database: false };
-        let details = Restart { ignored_damage, has_restore_in_wal, ..Restart::default() };
+        let details = Restart { ignored_damage, ..Restart::default() };
         Ok(Self { metadata, snapshot, older, recovered, repairs: Box::new(repairs), details })
     }
 

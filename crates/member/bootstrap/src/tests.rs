@@ -87,7 +87,7 @@ fn start_that_is_refused_after_a_zeroed_sector_changes_no_file() {
     overwrite(&disk, "wal", FIRST_SEGMENT, &[0; 512], 2048);
     let before = files(&disk);
     let error = open(dirs(&disk), &options(false)).map(drop).unwrap_err();
-    assert!(matches!(error, Error::LogBehindDatabase { .. }), "{error}");
+    assert!(matches!(error, Error::LogBehindDatabase { .. }) && error.is_wal_damaged(), "{error}");
     assert!(files(&disk) == before);
 }
 
@@ -454,7 +454,6 @@ fn follower_gets_entries_from_before_the_raft_snapshot_after_a_restart() {
     write_log(&disk, "a", 10, 10);
     testing::take_snapshot(open(dirs(&disk), &options(false)).unwrap(), entries(8));
     let mut member = open(dirs(&disk), &options(false)).unwrap();
-    assert!(matches!(&member.origin, Origin::Restart(restart) if !restart.has_restore_in_wal));
     member.replica.set_wal_serves_after(LogIndex(4));
     let Body::Append { entries, .. } = answer_to_follower(&mut member, 5) else {
         panic!("the WAL has the older entries")

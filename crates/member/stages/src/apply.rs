@@ -14,6 +14,7 @@
 //! The stage proposes the alarm itself. A follower lets its compactions finish first (`near_quota`). The stage also watches the free space
 //! (`disk_space`), and knows the alarms that were raised for that (`space_alarms`). A damaged database is replaced (`repair`).
 
+mod catch_up;
 mod commit_timer;
 mod disk_space;
 mod due;
@@ -236,6 +237,8 @@ pub struct ApplyStage<W> {
     /// Whether the storage version may still differ from the cluster version.
     is_migration_due: bool,
     over_quota: Option<OverQuota>,
+    /// The last entry that this process has applied while a NOSPACE alarm was active.
+    last_entry_under_alarm: u64,
     disk_space: DiskSpace,
     repair: Repair,
 }
@@ -256,7 +259,8 @@ impl<W> ApplyStage<W> {
         volumes.plan_snapshot(disk_space::file_bytes(&machine.snapshot()));
         let alarms =
             SpaceAlarms::load(Arc::clone(&member_dir), machine.writer().consistent().index);
-        Self {
+        let stage = Self {
+            last_entry_under_alarm: 0,
             bytes_before_compaction: machine.database().reader().used_when_committed(),
             backend: machine.database().reader(),
             repair: Repair::new(&mut machine, member_dir, wal),
@@ -285,7 +289,9 @@ impl<W> ApplyStage<W> {
             is_snapshot_wanted: false,
             is_migration_due: true,
             over_quota: None,
-        }
+        };
+        stage.report_catch_up_limits();
+        stage
     }
 
     /// Replaces the default sizes of a defragmentation's steps.
@@ -418,7 +424,10 @@ impl<W> ApplyStage<W> {
                 self.defrag.step_ended(*stepped, pause, env.now());
             }
             Request::CompactionStepped(stepped) => self.compaction_stepped(*stepped, env)?,
-            Request::SetQuota(quota) => self.machine.set_quota(quota),
+            Request::SetQuota(quota) => {
+                self.machine.set_quota(quota);
+                self.report_catch_up_limits();
+            }
             Request::SendSnapshot(message) => self.receivers.push(message),
         }
         Ok(())
@@ -444,6 +453,9 @@ impl<W> ApplyStage<W> {
             let entry = to_machine(committed)?;
             env.entry_begins(&entry, &self.machine);
             let alarms_before = self.machine.alarms().list(AlarmType::Nospace.into());
+            if !alarms_before.is_empty() {
+                self.last_entry_under_alarm = last.0;
+            }
             let applied = self.apply_or_skip(&entry, now, env, output)?;
             let end = env.now();
             env.entry_applied(&entry, &applied, &self.machine, end.saturating_sub(begin));
@@ -497,6 +509,7 @@ impl<W> ApplyStage<W> {
             }
         }
         env.batch_applied(&self.machine);
+        self.report_catch_up_limits();
         self.release_over_quota(output);
         self.set_download_waits(false, env);
         self.check_space_if_due(begin, env);

@@ -59,8 +59,6 @@ pub struct LogFiles {
     pub held_bytes: u64,
     /// Whether a follower that was absent gets entries from the WAL beyond the catch-up entries, if that is cheaper than the database.
     pub extends_catch_up: bool,
-    /// Whether a restore has written the first segment.
-    pub is_restored: bool,
     /// Measures the free space.
     pub volumes: Volumes,
     /// The directory of the raft snapshots.

@@ -110,6 +110,9 @@ struct Reported {
     wal_unused_bytes: AtomicU64,
     is_wal_purged_early: AtomicBool,
     wal_serves_after: AtomicU64,
+    catch_up_after: AtomicU64,
+    /// 0 if there is no quota.
+    quota_bytes: AtomicU64,
     wal_waits: AtomicBool,
     commit_waits: AtomicBool,
     download_waits: AtomicBool,
@@ -185,9 +188,19 @@ impl Volumes {
         self.reported.is_wal_purged_early.store(is_early, Ordering::Relaxed);
     }
 
-    /// Returns the entry after which a follower should catch up from the WAL, as the log writer last reported.
+    /// Returns the entry after which a follower should catch up from the WAL, by the reports of the log writer and the apply stage.
     pub(crate) fn wal_serves_after(&self) -> u64 {
-        self.reported.wal_serves_after.load(Ordering::Relaxed)
+        let Reported { wal_serves_after, catch_up_after, .. } = &*self.reported;
+        wal_serves_after.load(Ordering::Relaxed).max(catch_up_after.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn limit_catch_up(&self, after: u64, quota_bytes: Option<u64>) {
+        self.reported.catch_up_after.store(after, Ordering::Relaxed);
+        self.reported.quota_bytes.store(quota_bytes.unwrap_or(0), Ordering::Relaxed);
+    }
+
+    pub(crate) fn quota_bytes(&self) -> Option<u64> {
+        Some(self.reported.quota_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     pub(crate) fn set_wal_serves_after(&self, index: u64) {

@@ -234,7 +234,6 @@ impl Solo {
         let files = LogFiles {
             held_bytes: 0,
             extends_catch_up: false,
-            is_restored: false,
             volumes: volumes.clone(),
             parent: dirs.wal_parent,
             name: dirs.wal_name,

@@ -76,7 +76,7 @@ fn snapshot_restore_makes_a_member_that_leads_and_has_all_content() {
         assert_eq!(member.machine.revision(), 101);
         assert_eq!(member.machine.membership().removed().len(), 0);
         let Origin::Restart(restart) = &member.origin else { panic!("{:?}", member.origin) };
-        assert!(restart.has_restore_in_wal && !restart.had_old_members);
+        assert!(!restart.had_old_members);
         let view = member.backend.view();
         assert_eq!(lease::all(&view).unwrap().count(), 3);
         assert!(auth::is_enabled(&view).unwrap());

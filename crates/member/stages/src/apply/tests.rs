@@ -1,7 +1,8 @@
 //! The apply stage with its committer. The test decides when a job runs.
 
+use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
-use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
+use proto::etcdserverpb::{AlarmRequest, CompactionRequest, InternalRaftRequest, PutRequest};
 use proto::raftpb;
 
 use super::*;
@@ -206,4 +207,29 @@ fn raft_is_not_told_again_of_a_conf_change_that_is_replayed() {
         stage.apply(entries, source, &mut Frozen, &mut output).unwrap();
         assert_eq!(output.inputs.len(), inputs, "{source:?}");
     }
+}
+
+#[test]
+fn follower_that_has_missed_the_end_of_an_alarm_does_not_catch_up_from_the_wal() {
+    let alarm = |action: AlarmAction| {
+        let alarm = AlarmType::Nospace.into();
+        Op::Alarm(AlarmRequest { action: action.into(), member_id: 1, alarm })
+    };
+    let mut member = Member::new();
+    let mut serves_after = |ops: Vec<Op>| {
+        member.push(ops);
+        member.run_with_jobs();
+        member.stage.disk_space.volumes.wal_serves_after()
+    };
+    assert_eq!(serves_after(vec![put(1)]), 0);
+    let ops = vec![alarm(AlarmAction::Activate), alarm(AlarmAction::Deactivate), put(1)];
+    assert_eq!(serves_after(ops), 3);
+}
+
+#[test]
+fn purger_learns_of_a_new_quota() {
+    let mut member = Member::new();
+    member.stage.push(Order::Request(Request::SetQuota(machine::Quota::from_flag(7))));
+    member.run();
+    assert_eq!(member.stage.disk_space.volumes.quota_bytes(), Some(7));
 }

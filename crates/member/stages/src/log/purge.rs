@@ -69,13 +69,9 @@ impl Purger {
     /// Reports the WAL's segments, by their first indexes.
     fn report_segments(&self, indexes: &[u64], wal: &Wal, space: &Space) {
         let volumes = &self.files.volumes;
-        // A restored log begins again at index 1 and term 1. So the log of a member that the restore left out may seem to match it, and only
-        // a snapshot gives that member the right data.
-        let may_mislead = self.files.is_restored && indexes.first() == Some(&0);
-        volumes.set_wal_serves_after(match self.files.extends_catch_up && !may_mislead {
-            true => {
-                cheaper_after(indexes, wal.last_index(), space.db_bytes, volumes.segment_bytes())
-            }
+        let sizes = (space.db_bytes, volumes.quota_bytes().unwrap_or(u64::MAX));
+        volumes.set_wal_serves_after(match self.files.extends_catch_up {
+            true => cheaper_after(indexes, wal.last_index(), sizes, volumes.segment_bytes()),
             false => u64::MAX,
         });
         let is_purged = self.files.segments_max > 0;
@@ -192,8 +188,16 @@ impl Purger {
 }
 
 /// Returns the entry after which the WAL has all entries, and they cost a follower less than the database, in number and in bytes.
-fn cheaper_after(indexes: &[u64], last_index: u64, db_bytes: u64, segment_bytes: u64) -> u64 {
-    let segments = usize::try_from(db_bytes / segment_bytes).unwrap_or(usize::MAX).max(1);
+///
+/// A follower that runs etcd or retcd 0.4 applies them faster than it compacts. So they must also fit into the quota, at twice their size.
+fn cheaper_after(
+    indexes: &[u64],
+    last_index: u64,
+    (db_bytes, quota_bytes): (u64, u64),
+    segment_bytes: u64,
+) -> u64 {
+    let bytes = db_bytes.max(segment_bytes).min(quota_bytes.saturating_sub(db_bytes) / 2);
+    let segments = usize::try_from(bytes / segment_bytes).unwrap_or(usize::MAX);
     let first = indexes.get(indexes.len().saturating_sub(segments)).copied().unwrap_or(u64::MAX);
     first.saturating_sub(1).max(last_index.saturating_sub(db_bytes / DB_BYTES_PER_ENTRY))
 }
@@ -204,7 +208,7 @@ mod tests {
     use crate::testing::{Files, Frozen};
 
     /// Returns the entry after which a follower is served from the WAL, before and after the first of three segments is purged.
-    fn serves_after(extends_catch_up: bool, is_restored: bool) -> [u64; 2] {
+    fn serves_after(extends_catch_up: bool) -> [u64; 2] {
         let Files { dir, snap, mut wal, volumes, .. } = Files::new();
         for index in 1..=5 {
             let data = Some(vec![0; 600_000].into());
@@ -218,7 +222,6 @@ mod tests {
             segments_max: 2,
             held_bytes: 0,
             extends_catch_up,
-            is_restored,
             volumes: volumes.clone(),
             snap_dir: snap,
             snapshots_max: 1,
@@ -237,10 +240,9 @@ mod tests {
     }
 
     #[test]
-    fn wal_serves_no_follower_while_it_begins_with_a_restore() {
-        assert_eq!(serves_after(true, false), [4, 4]);
-        assert_eq!(serves_after(true, true), [u64::MAX, 4]);
-        assert_eq!(serves_after(false, false), [u64::MAX; 2]);
+    fn wal_serves_followers_only_if_the_settings_allow_it() {
+        assert_eq!(serves_after(true), [4, 4]);
+        assert_eq!(serves_after(false), [u64::MAX; 2]);
     }
 
     #[test]
@@ -250,8 +252,11 @@ mod tests {
         for (db_bytes, expected) in
             [(8000 * MB, 1000), (191 * MB, 4000), (10 * MB, 5000), (MB / 4, 5244), (0, 5500)]
         {
-            let after = cheaper_after(&indexes, 5500, db_bytes, 64 * MB);
+            let after = cheaper_after(&indexes, 5500, (db_bytes, u64::MAX), 64 * MB);
             assert_eq!(after, expected, "{db_bytes}");
         }
+        let within = |quota_mb| cheaper_after(&indexes, 5500, (1000 * MB, quota_mb * MB), 64 * MB);
+        assert_eq!([2000, 1256, 1128].map(within), [1000, 4000, 5000]);
+        assert!(within(1127) > 5500 && within(900) > 5500);
     }
 }

@@ -411,12 +411,10 @@ fn new_node_loop(
     limits: &memory::Limits,
     env: &MemberEnvironment,
 ) -> Result<NodeLoop<Waiter>, StartError> {
-    let is_restored = matches!(&parts.origin, ::bootstrap::Origin::Restart(restart) if restart.has_restore_in_wal);
     let ::bootstrap::Member { mut replica, machine, compaction, wal, dirs, snapshot_index, .. } =
         parts;
     let (config, volumes) = (&server.config, &server.storage.volumes);
     let log_files = LogFiles {
-        is_restored,
         parent: dirs.wal_parent,
         name: dirs.wal_name,
         segments_max: config.max_wals,

@@ -242,7 +242,6 @@ impl Node {
             // Simulated transfers are often slower than the writes.
             held_bytes: WITHOUT_LIMIT,
             extends_catch_up: env.swarm.extends_catch_up,
-            is_restored: false,
             volumes: volumes.clone(),
             parent: dirs.wal_parent,
             name: dirs.wal_name,

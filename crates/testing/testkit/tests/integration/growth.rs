@@ -111,3 +111,33 @@ fn follower_that_replays_more_than_its_quota_raises_no_alarm() {
     assert_eq!(site.ctl(0, "alarm list").unwrap(), "");
     assert!(!site.log(2).contains("received and saved database snapshot"));
 }
+
+/// Its old log has the indexes and the terms of the new one.
+#[test]
+fn member_that_was_left_out_of_a_new_bootstrap_gets_a_snapshot() {
+    let mut site = Site::running(3, &["--snapshot-count=300", "--unsafe-no-fsync"]);
+    site.ctl(2, "put old v").unwrap();
+    let term = |site: &Site, member| {
+        let status = site.ctl(member, "endpoint status -w json").unwrap();
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        status[0]["Status"]["raftTerm"].as_u64().unwrap()
+    };
+    let old_term = term(&site, 2);
+    site.kill(2);
+    (0..2).for_each(|member| site.lose_data(member));
+    (0..2).for_each(|member| site.start(member, &[]));
+    site.wait_until(0, "it accepts writes", || site.ctl(0, "put k new").is_ok());
+    write(&site, "large", 1, 1_000_000);
+    write(&site, "small", 300, 1);
+    // With a higher term, the old member would win an election, as in etcd.
+    while term(&site, 0) <= old_term {
+        site.stop(1);
+        site.stop(0);
+        (0..2).for_each(|member| site.start(member, &[]));
+        site.wait_for_value(0, "new");
+    }
+    site.start(2, &[]);
+    site.wait_for_log(2, "received and saved database snapshot");
+    site.wait_for_value(2, "new");
+    assert_eq!(site.ctl(2, "get old").unwrap(), "");
+}
