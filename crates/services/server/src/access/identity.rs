@@ -8,6 +8,8 @@ use locks::Mutex;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 
+use super::RepeatLimit;
+
 /// Metadata keys that may hold a token. The first one present counts.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
@@ -39,12 +41,13 @@ impl ConnectionInfo {
     }
 }
 
-/// The credentials of a call and its trace span. A call that arrived while authentication was off has no credentials.
+/// The credentials of a call, and what its proposals need besides. A call that arrived while authentication was off has no credentials.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Credentials {
     given: Option<Arc<Given>>,
     /// Span of the call, if it is traced.
     pub(crate) span: Option<otlp::Parent>,
+    pub(crate) repeat_limit: RepeatLimit,
 }
 
 pub(super) struct Given {
@@ -92,13 +95,13 @@ impl Credentials {
             user: OnceLock::new(),
             verified: Mutex::default(),
         };
-        Self { given: Some(Arc::new(given)), span: None }
+        Self { given: Some(Arc::new(given)), ..Self::default() }
     }
 
     /// Returns these credentials. If they have no more than a span, the rest is taken from the metadata and the connection.
     pub(crate) fn or_read(&self, metadata: &MetadataMap, extensions: &Extensions) -> Self {
         let given = self.given.clone().or_else(|| Self::of(metadata, extensions).given);
-        Self { given, span: self.span.clone() }
+        Self { given, span: self.span.clone(), repeat_limit: self.repeat_limit }
     }
 
     /// Replaces the token with the user for whom it was verified.

@@ -38,6 +38,7 @@ mod identity;
 mod jwt;
 mod operator;
 mod passwords;
+mod repeat_limit;
 mod simple;
 mod tokens;
 
@@ -53,6 +54,7 @@ use tokio::time::Duration;
 pub(crate) use identity::{Authenticated, ConnectionInfo, Credentials, Identity};
 pub(crate) use operator::{basic_auth, basic_login};
 pub(crate) use passwords::{PasswordError, Passwords};
+pub(crate) use repeat_limit::RepeatLimit;
 pub use tokens::TokenOptionsError;
 pub(crate) use tokens::{TokenError, Tokens};
 

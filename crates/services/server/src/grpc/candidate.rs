@@ -76,10 +76,10 @@ pub(super) async fn take_turn(
         if turn.is_some() {
             return Ok(turn);
         }
-        if candidate.has_created_key {
+        if candidate.has_created_key || !place.caller.may_repeat() {
             return Ok(None);
         }
-        // The key was that of an earlier call, whose deletion has arrived only now.
+        // The key was that of an earlier call, whose deletion has arrived only now. If the client has left, it may be its own unlock.
         candidate = match place.join(value.clone()).await {
             Err(error) if error.message() == Error::LeaseNotFound.message() => return Ok(None),
             joined => joined?,

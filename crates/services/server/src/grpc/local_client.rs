@@ -79,6 +79,11 @@ impl Caller {
         Self { client, ..self.clone() }
     }
 
+    /// Returns whether a write may be repeated for this client.
+    pub(super) fn may_repeat(&self) -> bool {
+        !self.client.credentials.repeat_limit.has_passed()
+    }
+
     pub(super) fn server(&self) -> &Arc<Server> {
         self.services.server()
     }

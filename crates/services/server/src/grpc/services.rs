@@ -16,6 +16,7 @@ use super::grpc_go_errors;
 use super::large_reads::LargeReads;
 use super::methods::{METHODS, Method};
 use super::quick_reads::QuickReads;
+use crate::access::RepeatLimit;
 use crate::driver::watching::Watching;
 use crate::observe::metrics::calls::{self, CallRecord};
 use crate::state::Server;
@@ -25,6 +26,8 @@ use crate::state::Server;
 pub(crate) struct Services {
     shared: Arc<Shared>,
     origin: Origin,
+    /// Whether the calls come from HTTP requests without a deadline.
+    limits_repeats: bool,
 }
 
 #[derive(Debug)]
@@ -64,7 +67,7 @@ impl Services {
             large_reads: LargeReads::new(&server.memory),
             internal_large_reads: LargeReads::new(&server.memory),
         };
-        Self { shared: Arc::new(shared), origin: Origin::Client }
+        Self { shared: Arc::new(shared), origin: Origin::Client, limits_repeats: false }
     }
 
     /// Returns the services that etcd 3.5 has on its peer port, too.
@@ -74,7 +77,17 @@ impl Services {
 
     /// Returns the services for the v2 API.
     pub(crate) fn for_v2(&self) -> Self {
-        Self { origin: Origin::V2, ..self.clone() }
+        Self { origin: Origin::V2, ..self.for_http() }
+    }
+
+    /// Returns the services for HTTP requests without a deadline.
+    pub(crate) fn for_http(&self) -> Self {
+        Self { limits_repeats: true, ..self.clone() }
+    }
+
+    /// Returns the limit of a call that begins now.
+    pub(super) fn repeat_limit(&self) -> RepeatLimit {
+        if self.limits_repeats { RepeatLimit::of_http_request() } else { RepeatLimit::default() }
     }
 
     /// Returns the services for calls of the lock and election services.

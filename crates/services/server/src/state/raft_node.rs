@@ -14,7 +14,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::proposal_timeout::LeaderView;
 use super::{LocalMember, Refusal};
-use crate::access::{Access, Credentials, Identity};
+use crate::access::{Access, Credentials, Identity, RepeatLimit};
 use crate::config::Config;
 use crate::observe::metrics::Metrics;
 use crate::observe::traces;
@@ -46,6 +46,7 @@ pub(crate) struct Proposal<'a> {
     identity: Option<Identity>,
     /// See [`Proposal::while_wanted`].
     interest: Option<&'a Weak<()>>,
+    repeat_limit: RepeatLimit,
 }
 
 /// Who proposes a request. Its entry says so, and permissions are checked accordingly.
@@ -62,12 +63,18 @@ enum Proposer<'a> {
 impl<'a> Proposal<'a> {
     /// A request of a client.
     pub(crate) fn of_client(credentials: &'a Credentials, op: Op) -> Self {
-        Self { op, proposer: Proposer::Client(credentials), identity: None, interest: None }
+        let repeat_limit = credentials.repeat_limit;
+        Self { proposer: Proposer::Client(credentials), repeat_limit, ..op.into() }
+    }
+
+    /// A request of a client of the v2 API, which checks its permissions itself.
+    pub(crate) fn of_v2_client(op: Op) -> Self {
+        Self { repeat_limit: RepeatLimit::of_http_request(), ..op.into() }
     }
 
     /// A request that only the leader of `term` may make, such as the revocation of a lease that ran out on its clock.
     pub(crate) fn of_leader(term: raft::Term, op: Op) -> Self {
-        Self { op, proposer: Proposer::Leader(term), identity: None, interest: None }
+        Self { proposer: Proposer::Leader(term), ..op.into() }
     }
 
     /// Uses the result of an earlier [`Access::identify`], if there is one. Verifying a signed token is slow.
@@ -92,7 +99,8 @@ impl<'a> Proposal<'a> {
 impl From<Op> for Proposal<'_> {
     /// A request of the member itself, which needs no permission.
     fn from(op: Op) -> Self {
-        Self { op, proposer: Proposer::Member, identity: None, interest: None }
+        let repeat_limit = RepeatLimit::default();
+        Self { op, proposer: Proposer::Member, identity: None, interest: None, repeat_limit }
     }
 }
 
@@ -137,8 +145,8 @@ impl RaftNode {
 
     /// Brings a request through the log and returns the state machine's answer.
     ///
-    /// A request that can provably never be committed is proposed again until its time is up, so it cannot take effect twice. Without
-    /// proof it is not repeated. `docs/dev/replication.md` lists the proofs.
+    /// A request that can provably never be committed is proposed again until its time is up or its [`RepeatLimit`] has passed, so it
+    /// cannot take effect twice. Without proof it is not repeated. `docs/dev/replication.md` lists the proofs.
     pub(crate) async fn propose(&self, mut proposal: Proposal<'_>) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let answer = async {
@@ -249,7 +257,7 @@ impl RaftNode {
         let deadline = begun + self.config.request_timeout();
         let had_leader = self.status.leader() != raft::NodeId::NONE;
         let timed_out = || Refusal::from(self.leader_view().explain_timeout(begun.into_std()));
-        let mut has_waited = false;
+        let (mut has_waited, mut last_attempt) = (false, None);
         let refusal = loop {
             has_waited |= self.status.leader() == raft::NodeId::NONE;
             if self.status.leader() == raft::NodeId::NONE
@@ -269,6 +277,14 @@ impl RaftNode {
             if proposal.interest.is_some_and(|interest| interest.strong_count() == 0) {
                 break Refusal::Dropped;
             }
+            if let Some(term) = last_attempt
+                && proposal.repeat_limit.has_passed()
+            {
+                // Before the next leader, the client's own retry would fail too.
+                let _ = Box::pin(tokio::time::timeout_at(deadline, self.leader_after(term))).await;
+                break timed_out();
+            }
+            last_attempt = Some(self.status.term());
             let leader = self.status.leader();
             let mut waiting = self.pipeline.waiters.register(request_id, data.clone());
             let (data, request) = (data.clone(), Arc::clone(&request));
@@ -296,12 +312,9 @@ impl RaftNode {
             }
             // Raft dropped the proposal: the leader is changing or cannot be reached, or the log is full for the moment.
             let again = tokio::time::Instant::now() + self.config.heartbeat;
-            if again >= deadline && self.status.is_leader() {
-                break Refusal::Dropped;
-            }
             if again >= deadline {
-                // etcd's error for a follower that cannot reach its leader.
-                break timed_out();
+                // A timeout is etcd's error for a follower that cannot reach its leader.
+                break if self.status.is_leader() { Refusal::Dropped } else { timed_out() };
             }
             let mut leadership = self.status.leadership();
             if self.status.leader() == leader {
@@ -433,14 +446,14 @@ impl RaftNode {
 
     /// Waits for a leader, as etcd does before it proposes.
     async fn wait_for_leader(&self, deadline: tokio::time::Instant) -> Result<(), Refusal> {
-        let led = tokio::time::timeout_at(deadline, self.leader_known());
+        let led = tokio::time::timeout_at(deadline, self.leader_after(raft::Term(0)));
         led.await.unwrap_or(Err(Refusal::NoLeaderInTime))
     }
 
-    /// Waits until a leader is known.
-    async fn leader_known(&self) -> Result<(), Refusal> {
+    /// Waits until the leader of a later term is known.
+    async fn leader_after(&self, term: raft::Term) -> Result<(), Refusal> {
         let mut leadership = self.status.leadership();
-        while self.status.leader() == raft::NodeId::NONE {
+        while self.status.leader() == raft::NodeId::NONE || self.status.term() <= term {
             leadership.changed().await.map_err(|_| Refusal::Stopped)?;
         }
         Ok(())
@@ -549,7 +562,7 @@ mod tests {
             fences: false,
         };
         receive(9, heartbeat);
-        server.raft.leader_known().await.unwrap();
+        server.raft.leader_after(raft::Term(0)).await.unwrap();
         let proposed = Instant::now();
         assert_eq!(
             server.raft.leader_view().explain_timeout(proposed),

@@ -20,6 +20,7 @@ mod full_volume;
 mod growth;
 mod hostile;
 mod http;
+mod http_proxies;
 mod in_place;
 mod kill;
 mod leader_priority;

@@ -202,7 +202,11 @@ impl Gateway {
             gateway_common_name: outer.and_then(|info| info.common_name.clone()),
             ..ConnectionInfo::default()
         });
-        Responses::new(self.services.answer(request).await, &call.response, &self.budget.responses)
+        let answer = match headers::deadline(&head.headers)? {
+            Some(_) => self.services.answer(request),
+            None => self.services.for_http().answer(request),
+        };
+        Responses::new(answer.await, &call.response, &self.budget.responses)
     }
 
     /// Starts a stream and waits for its first response. Only then is the HTTP status sent, so an error that comes first can

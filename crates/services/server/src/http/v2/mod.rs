@@ -42,9 +42,9 @@ use super::audit::Audited;
 use super::{error, not_found};
 use crate::grpc;
 use crate::observe::audit::Class;
-use crate::state::Server;
 use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
+use crate::state::{Proposal, Server};
 use body::BodyError;
 pub(super) use over_v3::OverV3;
 
@@ -161,7 +161,8 @@ impl Api<'_> {
             let mut v2 = self.v2.lock();
             return Ok(Arc::new(v2.store.get(&request.path, request.recursive, now())?));
         }
-        let proposed = self.server.raft.propose(Op::V2(Box::new(request)).into()).await;
+        let proposal = Proposal::of_v2_client(Op::V2(Box::new(request)));
+        let proposed = self.server.raft.propose(proposal).await;
         let answer = proposed.map_err(|refusal| Failure::Raft(grpc::text_of(&refusal)))?;
         let machine::Response::V2(outcome) = answer.response else {
             return Err(Failure::Raft("received response with no Event/Watcher".to_owned()));

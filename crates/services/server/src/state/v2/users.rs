@@ -36,7 +36,7 @@ use v2store::{AUTH, Store};
 use super::record::{Directory, Record};
 use super::{V2State, v3_key};
 use crate::config::V2Api;
-use crate::state::{RaftNode, Refusal, Storage};
+use crate::state::{Proposal, RaftNode, Refusal, Storage};
 
 /// Interval at which a member looks for changes that members of the other kinds have made.
 const COPY_EVERY: Duration = Duration::from_millis(500);
@@ -285,7 +285,7 @@ impl<'a> UsersOverV3<'a> {
         };
         let success = operations.into_iter().map(|op| RequestOp { request: Some(op) }).collect();
         let txn = TxnRequest { compare: vec![unchanged], success, failure: Vec::new() };
-        let answer = self.raft.propose(Op::Txn(txn).into()).await?;
+        let answer = self.raft.propose(Proposal::of_v2_client(Op::Txn(txn))).await?;
         Ok(matches!(answer.response, machine::Response::Txn(response) if response.succeeded))
     }
 
@@ -304,7 +304,7 @@ impl<'a> UsersOverV3<'a> {
             prev_index: old.modified,
             ..V2Request::default()
         };
-        let answer = self.raft.propose(Op::V2(Box::new(request)).into()).await?;
+        let answer = self.raft.propose(Proposal::of_v2_client(Op::V2(Box::new(request)))).await?;
         Ok(matches!(answer.response, machine::Response::V2(Ok(_))))
     }
 }

@@ -182,7 +182,7 @@ impl Site {
         self.process(member).wait_until(what, holds).unwrap();
     }
 
-    fn process(&self, member: usize) -> &Process {
+    pub(crate) fn process(&self, member: usize) -> &Process {
         self.machines[member].member.as_ref().unwrap().process()
     }
 
