@@ -248,7 +248,15 @@ fn describe_lack_of_room(member: &Stopped, working: &Working) -> Option<String> 
 
 fn print_next_steps(member: &Stopped, settings: &Settings, plan: &ResetPlan) -> Outcome {
     let lines = |steps: &[Step]| steps::lines(&member.installed, steps);
+    let namesake = plan.predecessor.as_ref().filter(|other| other.peer_urls != settings.peer_urls);
     if let Some(obstacle) = plan.obstacle {
+        if let Some(namesake) = namesake {
+            print(&format!(
+                "\nThe cluster has another {} at {}, which step 1 removes. Go on only if that machine is gone.\n",
+                namesake.name,
+                namesake.peer_urls.join(",")
+            ))?;
+        }
         let is_local = |step: &Step| matches!(step, Step::ReloadSettings | Step::Start);
         let mut groups =
             plan.steps.chunk_by(|one, next| is_local(one) == is_local(next)).map(lines);
@@ -260,9 +268,7 @@ fn print_next_steps(member: &Stopped, settings: &Settings, plan: &ResetPlan) -> 
         ));
     }
     // The member removes its predecessor only at its own URL.
-    if let Some(predecessor) = &plan.predecessor
-        && predecessor.peer_urls != settings.peer_urls
-    {
+    if let Some(predecessor) = namesake {
         print(&format!(
             "\nThe cluster still has {} at {}. If that machine is gone, remove it on a running member:{}\n",
             predecessor.name,

@@ -112,7 +112,10 @@ impl Starter<'_> {
         }
         let mut rivals = Vec::new();
         for (id, running) in clusters {
-            if running.iter().any(|peer| self.is_related(peer)) && has_quorum(&running) {
+            // A former peer that has lost its data may have bootstrapped an empty cluster, which is at revision 1.
+            let is_empty = running.iter().all(|peer| revision_of(peer) == Some(1));
+            let is_related = running.iter().any(|peer| self.is_related(peer));
+            if is_related && has_quorum(&running) && !(is_empty && self.has_recovered_data()) {
                 rivals.push(self.describe(id, &running));
             }
         }
@@ -133,6 +136,10 @@ impl Starter<'_> {
         let former = self.recovered.map_or(&[][..], |record| &record.former_peers);
         let names = BTreeSet::from_iter(former.iter().map(|(name, _)| name));
         if self.voters() > names.len().min(2) { &[] } else { former }
+    }
+
+    fn has_recovered_data(&self) -> bool {
+        self.recovered.is_some_and(|record| record.source.revision > 1)
     }
 
     fn voters(&self) -> usize {

@@ -208,6 +208,15 @@ fn cluster_at_a_former_peer_is_a_rival_if_it_is_the_old_one_or_may_be_a_recovere
     assert!(is_rival(&Recovered { source, ..own.clone() }, "bc", None));
     assert_eq!(start("a", Some(&own), &[peer("b", 4, "b", None)]), Some((4, false)));
 
+    // Data does not give way to an empty cluster.
+    let with_data = Recovered { source: Source { revision: 2, ..source }, ..own.clone() };
+    assert!(!is_rival(&with_data, "bc", at(1)) && is_rival(&with_data, "bc", at(2)));
+    assert!(is_rival(
+        &Recovered { source: Source { revision: 1, ..source }, ..own.clone() },
+        "bc",
+        at(1)
+    ));
+
     // The old cluster lists this member under its name, or at its URL.
     for change in [
         |member: &mut Member| member.name.push('2'),
