@@ -19,17 +19,30 @@ const KEY_MARKERS: [&str; 2] = ["PRIVATE KEY-----", "AGE-SECRET-KEY-1"];
 const TEAM_PAGE: &str = "/usr/share/retcd/docs/tasks/share-with-team.md";
 
 /// Adds a file to the `.gitignore` beside it. That also protects it if the directory becomes a repository later.
+///
+/// A stash, a reset or another branch can take that line away, so the repository's own `info/exclude` gets one too.
 pub(crate) fn ignore_in_git(path: &Path) -> io::Result<()> {
+    let (directory, name) = (parent_of(path), path.file_name().unwrap_or_default().as_bytes());
+    add_pattern(&directory.join(".gitignore"), name)?;
+    let places = git(&["rev-parse", "--show-prefix", "--git-path", "info/exclude"], directory);
+    let mut lines = places.split(|byte| *byte == b'\n');
+    let (Some(prefix), Some(list)) = (lines.next(), lines.next()) else { return Ok(()) };
+    let list = directory.join(OsStr::from_bytes(list));
+    fs::create_dir_all(parent_of(&list))?;
+    add_pattern(&list, &[prefix, name].concat())
+}
+
+/// Appends the pattern for exactly this relative path to an ignore file.
+fn add_pattern(list: &Path, path: &[u8]) -> io::Result<()> {
     let mut pattern = b"/".to_vec();
-    for byte in path.file_name().unwrap_or_default().as_bytes() {
+    for byte in path {
         if br"\*?[ ".contains(byte) {
             pattern.push(b'\\');
         }
         pattern.push(*byte);
     }
-    let list = parent_of(path).join(".gitignore");
-    let mut file = File::options().append(true).create(true).open(&list)?;
-    let old = fs::read(&list)?;
+    let mut file = File::options().append(true).create(true).open(list)?;
+    let old = fs::read(list)?;
     if old.split(|byte| *byte == b'\n').any(|line| line == pattern) {
         return Ok(());
     }

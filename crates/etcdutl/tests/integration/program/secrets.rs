@@ -30,6 +30,17 @@ fn git_stages_no_new_key_even_if_the_repository_comes_later() {
 }
 
 #[test]
+fn git_stages_no_new_key_after_the_ignore_file_was_reset() {
+    let folder = tempfile::tempdir().unwrap();
+    shell(&folder, "git init -q; mkdir sub; touch .gitignore sub/.gitignore; git add -A");
+    for line in ["snapshot keygen key", "snapshot keygen sub/[k]ey"] {
+        assert_eq!(etcdutl(&folder, line).0, 0);
+    }
+    let staged = shell(&folder, "git checkout -q .; touch sub/key; git add -A; git ls-files");
+    assert_eq!(staged, ".gitignore\nsub/.gitignore\nsub/key\n");
+}
+
+#[test]
 fn exposed_keys_get_a_warning() {
     let filter = "echo '* filter=hide' >.gitattributes";
     let hide = format!("{filter}; git config filter.hide.clean base64");
