@@ -89,6 +89,8 @@ deb_old_settings() {
     is_stopped || fail "the upgrade started a stopped service"
 }
 
+deb_foreign_unit() { foreign_unit 'dpkg --install /packages/retcd_*.deb' 'dpkg --remove retcd'; }
+
 # In place of Debian's own packages, with their settings and with their data behind a link, and back.
 debian() {
     new_machine

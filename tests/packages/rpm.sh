@@ -128,6 +128,8 @@ rpm_update() {
     uses_data_dir /var/lib/etcd/default "after the update"
 }
 
+rpm_foreign_unit() { foreign_unit 'rpm --upgrade --replacepkgs --nodeps /packages/retcd-*.rpm' 'rpm --erase --nodeps retcd'; }
+
 rpm_service() {
     new_machine
     install_rpm

@@ -157,6 +157,21 @@ late_quorum() {
     put_greeting
     has_property NRestarts 0 || fail "the member failed while it waited"
 }
+# The operator's unit runs another etcd: foreign_unit INSTALL REMOVE
+foreign_unit() {
+    new_machine
+    stand_in_unit >"$root/etc/systemd/system/etcd.service"
+    on systemctl enable --now etcd
+    local pid command
+    pid=$(property MainPID)
+    for command in "$1" "$1" "$2"; do
+        on sh -c "$command"
+        has_property MainPID "$pid" && has_property Job '' || fail "'$command' has restarted or stopped the service"
+    done
+    on systemctl stop etcd
+    on sh -c "$1"
+    is_stopped || fail "the installation has started the service"
+}
 
 # Prints the unit of a package that stands in for another etcd.
 stand_in_unit() { printf '%s\n' '[Service]' 'ExecStart=/bin/sleep infinity' '[Install]' 'WantedBy=multi-user.target'; }
