@@ -1,5 +1,6 @@
 """An inventory with real secrets, and what its machines would report."""
 
+import base64
 import hashlib
 import tempfile
 import time
@@ -69,6 +70,8 @@ class Cluster(Case):
             "runtime": "",
             "files": {},
             "client_ca": "",
+            "certificate": "",
+            "crls": {},
             "time": time.time(),
             "running_digest": "",
         }
@@ -120,6 +123,8 @@ class Cluster(Case):
                 "runtime": files[str(RUNTIME)].decode(),
                 "files": {path: hashlib.sha256(content).hexdigest() for path, content in files.items()},
                 "client_ca": files["/etc/etcd/pki/client-ca.pem"].decode(),
+                "certificate": files["/etc/etcd/pki/server.pem"].decode(),
+                "crls": {name: base64.b64encode(files[f"/etc/etcd/pki/{name}"]).decode() for name in ["client.crl", "peer.crl"]},
                 "running_digest": wanted.digest,
                 "cluster_id": "c1",
             }

@@ -103,9 +103,16 @@ class Secrets(Cluster):
         subprocess.run(["git", "init", "-q", self.directory], check=True)
         self.run_commands()
         self.assertEqual(self.secrets().check(), [])
-        for name in [".gitignore", "pki/.gitignore"]:
+        for name in [".gitignore", "pki/.gitignore", ".git/info/exclude"]:
             (self.directory / name).unlink()
         self.assertEqual(["would stage" in warning for warning in self.secrets().check()], [True, True])
+
+    def test_conflict_in_git(self):
+        self.run_commands()
+        entry = "printf '100644 %s 2\\tpki/ca/state.json' $(git hash-object -w pki/ca/state.json)"
+        subprocess.run(f"git init -q && {entry} | git update-index --index-info", shell=True, cwd=self.directory, check=True)
+        with self.refusing("has a conflict in git"):
+            self.secrets().check()
 
     def test_encrypted_files(self):
         self.run_commands()
@@ -129,17 +136,25 @@ class Secrets(Cluster):
         self.run_commands()
         self.infos["m1"]["time"] = 0
         self.put("pki/members/m2/peer-key.pem", "text")
+        self.infos["m3"]["time"] *= 2
         self.add(4)
-        for host, text in [("m1", "not yet valid"), ("m2", "damaged or encrypted"), ("m4", "no folder for m4")]:
+        for host, text in [("m1", "not yet valid"), ("m2", "damaged or encrypted"), ("m3", "has expired"), ("m4", "no folder for m4")]:
             with self.refusing(text):
                 act(host)
+        self.infos["m1"] |= {"has_data": True, "pid": 7}
+        self.secrets().etcdutl(*self.secrets().command("set-peer-urls", "m1=https://192.0.2.9:2380"))
+        with self.refusing("is for https://192.0.2.9:2380"):
+            act("m1")
 
     def test_second_run_at_once(self):
         with mock.patch.dict(os.environ, HOME=str(self.directory)):
             for _ in range(2):
-                lock.acquire(self.directory / "pki")
-            with mock.patch("os.getppid", os.getpid), self.refusing("Another playbook"):
-                lock.acquire(self.directory / "pki")
+                lock.acquire(self.directory / "pki", "id")
+            with mock.patch("os.getppid", os.getpid):
+                for name, pki_id in [("pki", ""), ("clone", "id")]:
+                    with self.refusing("Another playbook"):
+                        lock.acquire(self.directory / name, pki_id)
+                lock.acquire(self.directory / "other", "")
 
     def test_pages_are_files_of_this_machine(self):
         page = self.put("tasks/a.md")

@@ -1,9 +1,15 @@
 """Inventories that do not fit the machines."""
 
 import shutil
+import socket
+import ssl
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from unittest import mock
 
 from ansible_collections.retcd.cluster.plugins.module_utils.machine import DIGEST
+from ansible_collections.retcd.cluster.plugins.plugin_utils import elsewhere
 
 from .cluster import Cluster
 
@@ -74,6 +80,25 @@ class EmptyMachines(Cluster):
         self.secrets().record_inventory(str(self.put("other.yml")))
         self.refuses("its own retcd_secrets_dir")
 
+    def test_copied_secrets_of_a_cluster_that_still_runs(self):
+        self.run_commands()
+        listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        secrets = self.secrets()
+        secrets.etcdutl(*secrets.command("set-peer-urls", f"m1=https://127.0.0.1:{listener.getsockname()[1]}"))
+        secrets.etcdutl("pki", "init", str(self.directory / "other"), "--initial-cluster=m1=https://127.0.0.1:2380")
+
+        def serve_once(pki):
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+            context.load_cert_chain(pki / "members/m1/peer.pem", pki / "members/m1/peer-key.pem")
+            with suppress(OSError):
+                context.wrap_socket(listener.accept()[0], server_side=True).close()
+
+        with mock.patch.object(elsewhere, "CLIENT_PORT", 0), ThreadPoolExecutor() as pool:
+            pool.submit(serve_once, secrets.pki)
+            self.refuses("still runs: m1 at 127.0.0.1")
+            pool.submit(serve_once, self.directory / "other")
+            self.assertIn("none that SSH reaches has the cluster's data", self.plan().obstacle)
+
 
 class RunningCluster(Cluster):
     def setUp(self):
@@ -133,7 +158,7 @@ class RunningCluster(Cluster):
         self.refuses("pki is missing", secrets_dir="elsewhere")
         with mock.patch.dict(self.infos["m2"], client_ca="-----BEGIN CERTIFICATE-----AA-----END CERTIFICATE-----"):
             self.refuses("trusts none of the CAs")
-        with mock.patch.dict(self.infos["m2"]["files"], {"/etc/etcd/pki/peer.crl": "newer"}):
+        with mock.patch.dict(self.infos["m2"]["files"], {"/etc/etcd/pki/peer-ca.pem": "newer"}):
             self.refuses("did not come from")
             self.plan(accept_pki=True)
         key = self.secrets().key
@@ -145,6 +170,41 @@ class RunningCluster(Cluster):
         for info in self.infos.values():
             info["runtime"] = ""
         self.refuses("backup.key is missing")
+
+    def go_back_after(self, change):
+        """Applies a change, and then puts the older pki back. As after a revert in git, its history is the newer one."""
+        pki = self.secrets().pki
+        shutil.copytree(pki, self.directory / "old")
+        change()
+        self.apply()
+        self.plan()
+        shutil.copy(pki / "ansible-history", self.directory / "old")
+        shutil.rmtree(pki)
+        (self.directory / "old").rename(pki)
+
+    def pki(self, *arguments):
+        self.secrets().etcdutl(*self.secrets().command(*arguments))
+
+    def test_older_pki_does_not_undo_a_revocation(self):
+        self.pki("add-client", "leaked")
+        self.go_back_after(lambda: self.pki("revoke", "leaked"))
+        for goal, variables in GOALS.items():
+            self.refuses("would admit those keys again", goal, **variables)
+        self.pki("revoke", "leaked")
+        self.plan()
+
+    def test_older_pki_does_not_miss_a_member(self):
+        self.go_back_after(lambda: self.add(4))
+        self.lose("m4")
+        self.refuses("has the member m4")
+        self.refuses("has the member m4", "remove_member", remove="m4")
+        self.plan("remove_member", remove="m4", accept_pki=True)
+
+    def test_older_pki_does_not_drop_a_name(self):
+        # Certificates have their time in seconds.
+        time.sleep(1)
+        self.go_back_after(lambda: self.pki("renew", "--san", "lb.example.org"))
+        self.refuses("with lb.example.org")
 
     def test_takeover_loses_no_setting(self):
         settings = self.infos["m2"]["settings"]

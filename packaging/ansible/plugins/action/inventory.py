@@ -15,7 +15,7 @@ class ActionModule(Action):
         hosts = self.hosts(task_vars)
         secrets = Secrets(hosts[0].options)
         if not self._task.check_mode:
-            lock.acquire(secrets.pki)
+            lock.acquire(secrets.pki, str(secrets.state.get("id", "")))
         # Other playbooks may use the inventory of ansible.cfg.
         sources = [*task_vars["ansible_inventory_sources"], *constants.config.get_config_value("DEFAULT_HOST_LIST")]
         unread = review.find_unread(list(context.CLIARGS.get("args", [])), task_vars["ansible_inventory_sources"])

@@ -5,11 +5,11 @@ from __future__ import annotations
 import base64
 import json
 import ssl
-from datetime import timezone
 
 from cryptography import x509
 
-from ..module_utils.machine import Refusal, Result
+from ..module_utils.machine import PKI, Refusal, Result
+from ..plugin_utils import outdated
 from ..plugin_utils.action import Action
 from ..plugin_utils.settings import DATA_DIR
 from ..plugin_utils.survey import Machine, Survey
@@ -49,7 +49,12 @@ class ActionModule(Action):
 
 def check_certificates(survey: Survey, machine: Machine) -> None:
     """All members get their certificates at once, so unusable ones would stop the whole cluster."""
+    # etcdutl may have written the revocation lists again since the plan.
+    outdated.check(survey, machine)
     folder = survey.secrets.pki / "members" / machine.host.name
+    urls = survey.secrets.members().get(machine.host.name, [])
+    if machine.is_running and machine.host.peer_url not in urls:
+        raise Refusal(f"{folder} is for {', '.join(urls)}, not for {machine.host.peer_url}. First run the playbook retcd.cluster.apply.")
     for key in sorted(folder.glob("*-key.pem")):
         path = key.with_name(key.name.replace("-key", ""))
         try:
@@ -57,9 +62,10 @@ def check_certificates(survey: Survey, machine: Machine) -> None:
         except OSError as error:
             raise Refusal(f"{path} or its key is damaged or encrypted, and was not sent: {error}") from None
         certificate = x509.load_pem_x509_certificate(path.read_bytes())
-        # The first name needs cryptography 42, which deprecates the second.
-        start = getattr(certificate, "not_valid_before_utc", None) or certificate.not_valid_before.replace(tzinfo=timezone.utc)
-        if start.timestamp() > machine.info["time"]:
+        is_new = machine.lacks({str(PKI / path.name): path.read_bytes()})
+        if is_new and outdated.valid_until(certificate).timestamp() < machine.info["time"]:
+            raise Refusal(f"{path} has expired, and was not sent. Use the newest copy of pki, or run the playbook retcd.cluster.apply.")
+        if outdated.valid_from(certificate).timestamp() > machine.info["time"]:
             raise Refusal(f"{path} is not yet valid by the member's clock. Correct the clocks, and run `etcdutl pki renew`.")
 
 

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import ipaddress
 import json
@@ -59,6 +60,8 @@ def inspect(module: AnsibleModule) -> Result:
         "runtime": read(RUNTIME).decode(errors="replace"),
         "files": {str(path): hashlib.sha256(read(path)).hexdigest() for path in [CONF, RUNTIME, CREDENTIALS, *PKI.glob("*.*")]},
         "client_ca": read(PKI / "client-ca.pem").decode(errors="replace"),
+        "certificate": read(PKI / "server.pem").decode(errors="replace"),
+        "crls": {path.name: base64.b64encode(read(path)).decode() for path in PKI.glob("*.crl")},
         "time": time.time(),
         "running_digest": running_digest(pid),
     }

@@ -7,9 +7,9 @@ import re
 
 import yaml
 
-from ..module_utils.machine import DIGEST, PKI, RUNTIME, Refusal
-from . import ownership
-from .secrets import TRUST_FILES, read_plain
+from ..module_utils.machine import DIGEST, RUNTIME, Refusal
+from . import elsewhere, outdated, ownership
+from .secrets import read_plain
 from .settings import DATA_DIR, RESERVED, Settings
 from .survey import Machine, Survey
 
@@ -51,13 +51,14 @@ def check_same_inventory(survey: Survey) -> None:
             f"{secrets.pki} belongs to the cluster of {first or 'another inventory'}, with {', '.join(secrets.members())}. Give a second "
             "cluster its own retcd_secrets_dir. To replace lost machines, use that inventory and those names."
         )
+    if running := elsewhere.find_members(secrets, [machine.host for machine in survey.machines]):
+        raise Refusal(
+            f"{secrets.pki} belongs to a cluster that still runs: {', '.join(running)}. Give a second cluster its own retcd_secrets_dir, "
+            "without a copy of pki. If these machines are to replace that cluster, list its members in the inventory too, or stop them."
+        )
 
 
 def check_pki(survey: Survey, machine: Machine) -> None:
-    """A folder may replace only those CAs and revocation lists that it has had itself.
-
-    So a copy from before a revocation, or from the middle of a CA replacement, is refused: it has never had the members' present files.
-    """
     pki = survey.secrets.pki
     if not machine.has_data:
         return
@@ -70,12 +71,7 @@ def check_pki(survey: Survey, machine: Machine) -> None:
     known = "".join(read_plain(path).decode(errors="replace") for path in pki.glob("ca/client-ca-*[0-9].pem"))
     if trusted and not any(certificate in known for certificate in trusted):
         raise Refusal(f"{machine.host.host} trusts none of the CAs in {pki}. That folder is outdated, or belongs to another cluster.")
-    present = {machine.info["files"].get(str(PKI / name)) for name in TRUST_FILES} - {None}
-    if present - survey.secrets.trust_history() and not survey.options["accept_pki"]:
-        raise Refusal(
-            f"{machine.host.host} has CAs or revocations that did not come from {pki}. Use the newest copy of that folder: an older one "
-            "would admit retired keys again. If you know that it is up to date, add -e retcd_accept_pki=true."
-        )
+    outdated.check(survey, machine)
 
 
 def check_change(survey: Survey, machine: Machine, wanted: Settings) -> None:

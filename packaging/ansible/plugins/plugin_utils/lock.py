@@ -13,8 +13,13 @@ from pathlib import Path
 from ..module_utils.machine import Refusal, read
 
 
-def acquire(pki: Path) -> None:
-    path = Path.home() / f".ansible/retcd-{hashlib.sha256(bytes(pki.resolve())).hexdigest()[:16]}.lock"
+def acquire(pki: Path, pki_id: str) -> None:
+    """All copies of a folder have one ID, but only once it exists."""
+    for name in filter(None, [bytes(pki.resolve()), pki_id.encode()]):
+        acquire_file(Path.home() / f".ansible/retcd-{hashlib.sha256(name).hexdigest()[:16]}.lock")
+
+
+def acquire_file(path: Path) -> None:
     path.parent.mkdir(exist_ok=True)
     own = identity(str(os.getppid()))
     with path.open("a+") as file:

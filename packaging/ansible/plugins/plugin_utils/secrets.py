@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import shutil
 import subprocess
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
@@ -14,8 +15,8 @@ from .inventory import Host
 
 Command = list[str]
 
-# The files that decide whom a member admits.
-TRUST_FILES = ["client-ca.pem", "peer-ca.pem", "client.crl", "peer.crl"]
+# The CAs that a member trusts.
+TRUST_FILES = ["client-ca.pem", "peer-ca.pem"]
 # A file that has one of these is encrypted with that tool.
 ENCRYPTED = {b"\0GITCRYPT\0": "git-crypt", b"$ANSIBLE_VAULT;": "Ansible Vault", b'"ENC[AES256_GCM,': "SOPS"}
 
@@ -50,7 +51,10 @@ class Secrets:
         return result
 
     def check(self) -> list[str]:
-        """Refuses files for the members that are encrypted. Returns etcdutl's warnings about keys that git or other users can get."""
+        """Refuses files that are encrypted or in conflict. Returns etcdutl's warnings about keys that git or other users can get."""
+        # git-crypt leaves no conflict markers.
+        if shutil.which("git") and subprocess.run(["git", "-C", self.pki, "ls-files", "--unmerged"], capture_output=True).stdout:
+            raise Refusal(f"{self.pki} has a conflict in git. Resolve it first: docs/tasks/share-with-team.md.")
         for name in self.members():
             self.member_files(name)
         warnings = self._run(*self.command("list")).stderr.splitlines() if self.state else []
@@ -74,6 +78,10 @@ class Secrets:
         """Returns the peer URLs of the members that have valid certificates."""
         return {name: row["peer_urls"] for name, row in self._holders.items() if row["peer_urls"] and not row["is_revoked"]}
 
+    def knows(self, name: str, peer_urls: list[str]) -> bool:
+        """Whether it has ever had this member, under this name or at these URLs."""
+        return name in self._holders or any(row["peer_urls"] == peer_urls for row in self._holders.values())
+
     def is_revoked(self, name: str) -> bool:
         return bool(self._holders.get(name, {}).get("is_revoked"))
 
@@ -87,7 +95,7 @@ class Secrets:
         return {str(PKI / path.name): read_plain(path) for path in paths if path.suffix in (".pem", ".crl") or path.name == "etcdctl.env"}
 
     def trust_history(self) -> set[str]:
-        """Returns the checksums of the CA files and revocation lists that this folder has now, or has had at any run."""
+        """Returns the checksums of the CA files that this folder has now, or has had at any run."""
         paths = [path for name in TRUST_FILES for path in self.pki.glob(f"members/*/{name}")]
         return {*read_plain(self._history).decode().split(), *(hashlib.sha256(path.read_bytes()).hexdigest() for path in paths)}
 

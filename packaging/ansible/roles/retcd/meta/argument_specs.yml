@@ -85,7 +85,7 @@ argument_specs:
       retcd_accept_pki:
         type: bool
         default: false
-        description: Replaces CAs and revocation lists that did not come from this C(pki). Pass it once, with C(-e).
+        description: Accepts a C(pki) that is behind the cluster. Pass it once, with C(-e).
       retcd_remove:
         type: list
         elements: str
