@@ -10,9 +10,9 @@ use super::ApplyStage;
 impl<W> ApplyStage<W> {
     pub(super) fn report_catch_up_limits(&self) {
         // A member publishes its client URLs at its first start.
-        let has_started = |member: &machine::Member| !member.client_urls.is_empty();
+        let is_unstarted = |member: &machine::Member| member.client_urls.is_empty();
         let members = || self.machine.membership().members();
-        let is_one_left_out = members().any(has_started) && !members().all(has_started);
+        let is_one_left_out = members().any(is_unstarted) && !members().all(is_unstarted);
         let after = if is_one_left_out { u64::MAX } else { self.last_entry_under_alarm };
         self.disk_space.volumes.limit_catch_up(after, self.machine.quota().limit_bytes());
     }

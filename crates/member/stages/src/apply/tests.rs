@@ -3,6 +3,7 @@
 use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{AlarmRequest, CompactionRequest, InternalRaftRequest, PutRequest};
+use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
 use proto::raftpb;
 
 use super::*;
@@ -224,6 +225,34 @@ fn follower_that_has_missed_the_end_of_an_alarm_does_not_catch_up_from_the_wal()
     assert_eq!(serves_after(vec![put(1)]), 0);
     let ops = vec![alarm(AlarmAction::Activate), alarm(AlarmAction::Deactivate), put(1)];
     assert_eq!(serves_after(ops), 3);
+}
+
+#[test]
+fn wal_serves_no_follower_while_only_some_members_have_started() {
+    let founders = ["a", "b"].map(|name| (name.to_owned(), vec![format!("http://{name}:2380")]));
+    let founding = machine::bootstrap::Founding::new(founders, "token");
+    let mut member = Member::new();
+    let entries = founding.entries().into_iter().map(|entry| raft_driver::Committed {
+        entry: raft::codec::entry_from_proto(entry).unwrap(),
+        request: None,
+    });
+    member.stage.apply(entries.collect(), Source::Raft, &mut Frozen, &mut member.output).unwrap();
+    member.last_index = 2;
+    let mut serves_after = |op: Op| {
+        member.push([op]);
+        member.run_with_jobs();
+        member.stage.disk_space.volumes.wal_serves_after()
+    };
+    let publish = |name: &str| {
+        let client_urls = vec![format!("http://{name}:2379")];
+        Op::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
+            member_id: founding.member(name).unwrap().id,
+            member_attributes: Some(Attributes { name: name.to_owned(), client_urls }),
+        })
+    };
+    assert_eq!(serves_after(put(1)), 0);
+    assert_eq!(serves_after(publish("a")), u64::MAX);
+    assert_eq!(serves_after(publish("b")), 0);
 }
 
 #[test]

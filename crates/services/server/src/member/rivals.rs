@@ -45,13 +45,13 @@ pub(super) fn check_not_superseded(config: &Config) -> Result<(), StartError> {
 
 /// Returns when the member may serve.
 pub(super) async fn check(server: &Server) -> Result<(), Rival> {
-    let mut is_logged = false;
+    let mut is_first_round = true;
     let rival = loop {
         let Err(rival) = find(server).await else { return Ok(()) };
         if !rival.gives_way {
             break rival;
         }
-        if !std::mem::replace(&mut is_logged, true) {
+        if std::mem::take(&mut is_first_round) {
             tracing::warn!(
                 cluster_id = %rival.id,
                 members = rival.names,

@@ -323,6 +323,23 @@ fn in_place_reset_by_hand_keeps_old_settings_from_bootstrapping() {
     site.wait_until(1, "its guard is deleted", || !site.data(1).join("member/RESET").exists());
 }
 
+/// Until its WAL has an entry, a restart is a first start, which must not bootstrap either.
+#[test]
+fn in_place_reset_keeps_its_guard_while_the_cluster_has_no_quorum() {
+    let mut site = Site::running(3, &[NO_HEALTH_CHECK]);
+    site.stop(1);
+    put(&site, 0, "v");
+    add_to_unit(&site, 1, "--initial-cluster-state=existing");
+    succeeds(&site, 1, &format!("{RESET} --join-by-hand"), "member add");
+    site.ctl(0, "member remove m1").unwrap();
+    site.ctl(0, &format!("member add m1 --learner --peer-urls {}", site.peer_url(1))).unwrap();
+    site.kill(2);
+    site.start(1, &[]);
+    site.wait_for_log(1, "established TCP streaming connection");
+    site.stop(1);
+    assert!(site.data(1).join("member/RESET").exists());
+}
+
 #[test]
 fn in_place_restores_on_all_members_give_one_cluster_when_they_start_together() {
     let mut site = Site::running(3, &[NO_HEALTH_CHECK]);
@@ -363,6 +380,29 @@ fn in_place_restores_on_all_members_give_one_cluster_when_they_start_together() 
         site.start(member, &[]);
     }
     site.wait_for_voters(first, 3);
+}
+
+/// Each of them is connected to a majority, but none serves yet.
+#[test]
+fn in_place_recovery_of_a_learner_keeps_the_returning_voters_from_serving() {
+    let mut site = Site::running(3, &[NO_HEALTH_CHECK]);
+    put(&site, 0, "v");
+    let learner = site.add_machine();
+    let list = format!("--initial-cluster=m0={},m3={}", site.peer_url(0), site.peer_url(learner));
+    site.start(learner, &["--auto-join", "--learner-serve-reads", &list]);
+    site.wait_for_log(learner, "this member stays a learner");
+    (0..4).for_each(|member| site.stop(member));
+    succeeds(&site, learner, RECOVER, "from the data");
+    site.start(learner, &[]);
+    site.wait_for_value(learner, "v");
+
+    (0..3).for_each(|member| site.start(member, &[]));
+    let count = |text| (0..3).filter(|member| site.log(*member).contains(text)).count();
+    // The last one may be left without a quorum, and never ask.
+    testenv::wait_until("a majority has refused", || {
+        assert_eq!(count("ready to serve client requests"), 0);
+        count("only one cluster may serve") >= 2
+    });
 }
 
 #[test]

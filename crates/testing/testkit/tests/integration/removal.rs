@@ -138,3 +138,27 @@ fn learner_with_a_wrong_removal_record_of_0_4_is_promoted() {
     site.start(learner, &[&list, "--auto-join"]);
     site.wait_for_voters(0, 2);
 }
+
+/// No peer can respond to it with status 403.
+#[test]
+fn member_whose_peers_are_all_gone_finds_its_removal_in_the_member_list() {
+    let mut site = Site::running(1, &[NO_HEALTH_CHECK]);
+    let (removed, successor) = (site.add_machine(), site.add_machine());
+    let list = |site: &Site, members: [usize; 2]| {
+        let entries = members.map(|member| format!("m{member}={}", site.peer_url(member)));
+        format!("--initial-cluster={}", entries.join(","))
+    };
+    site.start(removed, &["--auto-join", "--learner-serve-reads", &list(&site, [0, removed])]);
+    site.wait_for_log(removed, "this member stays a learner");
+    site.stop(removed);
+    site.ctl(0, "member remove m1").unwrap();
+    site.start(successor, &["--auto-join", &list(&site, [0, successor])]);
+    site.wait_for_voters(successor, 2);
+    site.ctl(successor, "move-leader m2 --cluster").unwrap();
+    site.ctl(successor, "member remove m0").unwrap();
+    site.kill(0);
+
+    fs::write(record(&site, removed), r#"{"state":"removed"}"#).unwrap();
+    site.start(removed, &["--auto-join", &list(&site, [successor, removed])]);
+    site.wait_for_log(removed, STOPS);
+}
