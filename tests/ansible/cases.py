@@ -140,13 +140,35 @@ def presented_certificates(admin: Admin) -> set[str]:
 
 
 def takeover(admin: Admin) -> None:
-    admin.run(f"cp {layer.OLD_DEB} .")
-    admin.reader.follow(pages.parse(f"{layer.OLD_COMMIT}:{pages.PRODUCTION}", layer.read_old_file(pages.PRODUCTION)))
+    set_up_as_in(admin, layer.BY_HAND)
     old = admin.run("etcd --version")
     install_and_describe(admin, layer.DEB)
+    upgrade_and_roll_back(admin, layer.BY_HAND, old)
+
+
+def upgrade(admin: Admin) -> None:
+    """The inventory and the secrets stay where the first collection has left them."""
+    set_up_as_in(admin, layer.FIRST_COLLECTION)
+    old = admin.run("etcd --version")
+    read_secrets = "find pki backup.key -type f -name '*key*' -exec sha256sum {} + | sort"
+    secrets = admin.run(read_secrets)
+    admin.run(f"apt install -y {layer.DEB}; ansible-galaxy collection install /packages/retcd-cluster-*.tar.gz")
+    require("0.4.0" not in admin.run("ansible-galaxy collection list retcd.cluster"), "the old collection is still installed")
+    upgrade_and_roll_back(admin, layer.FIRST_COLLECTION, old)
+    require(admin.run(read_secrets) == secrets, "a key has changed")
+    admin.run("git init -q; git add pki backup.key || true; ! git grep --cached -E 'PRIVATE KEY|AGE-SECRET-KEY'")
+
+
+def set_up_as_in(admin: Admin, release: layer.Release) -> None:
+    admin.run(f"cp /packages/{release.commit}/* .")
+    admin.reader.follow(pages.parse(f"{release.commit}:{pages.PRODUCTION}", release.read(pages.PRODUCTION)))
+
+
+def upgrade_and_roll_back(admin: Admin, release: layer.Release, old: str) -> None:
+    """The admin machine has the new package. `old` is the output of that release's `etcd --version`."""
     new = admin.run("etcd --version")
     require(old != new, f"both packages have the same release:\n{old}")
-    for package, version in [(layer.DEB, new), (layer.OLD_DEB, old)]:
+    for package, version in [(layer.DEB, new), (release.deb, old)]:
         admin.set_vars(retcd_package=package)
         with admin.writing():
             admin.play("apply")
@@ -389,6 +411,7 @@ CASES = [
     Case(conventions, "empty"),
     Case(settings),
     Case(takeover, "empty"),
+    Case(upgrade, "empty"),
     Case(grow, members=5),
     Case(bad_change),
     Case(killed, "empty"),

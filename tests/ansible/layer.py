@@ -2,17 +2,32 @@
 
 import shutil
 import tempfile
+from dataclasses import dataclass
 from pathlib import Path
 
 from manual import ROOT, TARGET, call, image, write
 
 TOOLS = TARGET / "ansible-tests"
-# The last release whose production.md builds the cluster by hand.
-OLD_COMMIT = "a4aec6c"
-OLD_VERSION = "3.5.37-retcd0.3"
+
+
+@dataclass(frozen=True)
+class Release:
+    commit: str
+    version: str
+
+    @property
+    def deb(self) -> str:
+        return f"/packages/{self.commit}/retcd_{self.version}_amd64.deb"
+
+    def read(self, path: str) -> str:
+        return call("git", "-C", ROOT, "show", f"{self.commit}:{path}")
+
+
+# The last release whose production.md builds the cluster by hand, and the first that has the collection.
+BY_HAND = Release("a4aec6c", "3.5.37-retcd0.3")
+FIRST_COLLECTION = Release("c30463c", "3.5.37-retcd0.4")
 
 DEB = f"/packages/retcd_{image.versions()[1]}_amd64.deb"
-OLD_DEB = f"/packages/retcd_{OLD_VERSION}_amd64.deb"
 CRASHING_DEB = "/packages/crashing.deb"
 ARCHIVE = "/packages/retcd.tar.gz"
 RPMS = [f"/packages/retcd-{version}.noarch.rpm" for version in image.versions()[1:]]
@@ -33,7 +48,9 @@ def fetch(cases: list[str]) -> None:
     build = ["build", "-C", str(ROOT / "tests/embed"), "-trimpath", "-buildvcs=false", "-modfile=v3.7.mod"]
     call(shutil.which("go") or "/usr/local/go/bin/go", *build, "-o", TOOLS / "writer", "./writer")
     if "takeover" in cases:
-        call(ROOT / "tests/upgrade/build", OLD_COMMIT)
+        call(ROOT / "tests/upgrade/build", BY_HAND.commit)
+    if "upgrade" in cases:
+        call(ROOT / "tests/upgrade/build", FIRST_COLLECTION.commit)
     if "rpm" in cases:
         image.download(TOOLS / "rpm", ["rpm"])
     if "conventions" in cases:
@@ -48,16 +65,15 @@ def extend(cases: list[str], root: Path) -> None:
     call("install", TOOLS / "writer", root / "usr/local/bin")
     add_crashing_deb(root)
     if "takeover" in cases:
-        add_old_release(root)
+        add_old_deb(root, BY_HAND)
+    if "upgrade" in cases:
+        add_old_deb(root, FIRST_COLLECTION)
+        add_first_collection(root)
     if "rpm" in cases:
         add_rpms(root)
     if "conventions" in cases:
         call("install", TARGET / "weed/bin/weed", root / "usr/local/bin")
         call("cp", "-a", TOOLS / "python", root / "opt/python")
-
-
-def read_old_file(path: str) -> str:
-    return call("git", "-C", ROOT, "show", f"{OLD_COMMIT}:{path}")
 
 
 def add_crashing_deb(root: Path) -> None:
@@ -69,16 +85,26 @@ def add_crashing_deb(root: Path) -> None:
         call("dpkg-deb", "--build", tree, f"{root}{CRASHING_DEB}")
 
 
-def add_old_release(root: Path) -> None:
+def add_old_deb(root: Path, release: Release) -> None:
     """Packs that release's binaries, unit, settings and scripts."""
+    (root / "packages" / release.commit).mkdir()
     with tempfile.TemporaryDirectory() as directory:
         tree = Path(directory) / "tree"
-        call("install", "-Dst", tree / "usr/bin", *(TARGET / f"release-{OLD_COMMIT}/debug" / name for name in image.PROGRAMS))
-        for name in call("git", "-C", ROOT, "ls-tree", "--name-only", f"{OLD_COMMIT}:packaging/deb").split():
-            write(tree / "DEBIAN" / name, read_old_file(f"packaging/deb/{name}"), 0o755)
-        write(tree / "usr/lib/systemd/system/etcd.service", read_old_file("packaging/etcd.service"))
-        write(tree / "etc/default/etcd", read_old_file("packaging/etcd.env"))
-        image.pack_retcd(tree, read_old_file("packaging/deb/control"), OLD_VERSION, Path(f"{root}{OLD_DEB}"))
+        call("install", "-Dst", tree / "usr/bin", *(TARGET / f"release-{release.commit}/debug" / name for name in image.PROGRAMS))
+        for name in call("git", "-C", ROOT, "ls-tree", "--name-only", f"{release.commit}:packaging/deb").split():
+            write(tree / "DEBIAN" / name, release.read(f"packaging/deb/{name}"), 0o755)
+        write(tree / "usr/lib/systemd/system/etcd.service", release.read("packaging/etcd.service"))
+        write(tree / "etc/default/etcd", release.read("packaging/etcd.env"))
+        image.pack_retcd(tree, release.read("packaging/deb/control"), release.version, Path(f"{root}{release.deb}"))
+
+
+def add_first_collection(root: Path) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        archive = Path(directory) / "collection.tar"
+        # The collection has links to other files in `packaging`.
+        call("git", "-C", ROOT, "archive", "--output", archive, f"{FIRST_COLLECTION.commit}:packaging")
+        call("tar", "-xf", archive, "-C", directory)
+        image.pack_collection(root, Path(directory) / "ansible", "0.4.0", f"/packages/{FIRST_COLLECTION.commit}")
 
 
 def add_rpms(root: Path) -> None:

@@ -78,12 +78,16 @@ def call_inside(root: Path, *command: str) -> None:
 def add_collection(root: Path) -> None:
     """Packs the working tree's collection. tests/packages compares the archive of `xtask dist` with the same files."""
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    pack_collection(root, ROOT / "packaging/ansible", version, "/packages")
+
+
+def pack_collection(root: Path, files: Path, version: str, output_directory: str) -> None:
     source = root / "tmp/collection"
-    shutil.copytree(ROOT / "packaging/ansible", source)
+    shutil.copytree(files, source)
     write(source / "galaxy.yml", (source / "galaxy.yml").read_text().replace("0.0.0", version))
     # Ansible needs semaphores.
-    (root / "dev/shm").mkdir()
-    call_inside(root, "ansible-galaxy", "collection", "build", "--output-path=/packages", "/tmp/collection")
+    (root / "dev/shm").mkdir(exist_ok=True)
+    call_inside(root, "ansible-galaxy", "collection", "build", f"--output-path={output_directory}", "/tmp/collection")
     call("rm", "-rf", source, root / "root/.ansible")
 
 
