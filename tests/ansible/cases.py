@@ -91,9 +91,9 @@ def occupied(admin: Admin) -> None:
 def site(admin: Admin) -> None:
     """The playbook is part of a team's other automation, on hardened machines."""
     install_and_describe(admin, layer.DEB)
-    admin.run("mkdir inventory; git init -q; echo '[defaults]\ninterpreter_python = /opt/python' >ansible.cfg")
+    admin.run("mkdir inventory; git init -q; echo '[defaults]\ninterpreter_python = /opt/chosen' >ansible.cfg")
     for name in MEMBERS:
-        admin.network[name].run("""printf '#!/bin/sh\\ntouch /run/chosen; umask 077; exec python3 "$@"' | install /dev/stdin /opt/python""")
+        admin.network[name].run("""printf '#!/bin/sh\\ntouch /run/chosen; umask 077; exec python3 "$@"' | install /dev/stdin /opt/chosen""")
     admin.run("cp etcd.yml inventory; ansible-playbook -i inventory retcd.cluster.apply | grep 'retcd_secrets_dir: .secrets'")
     admin.network["etcd-3"].run("mount -t tmpfs own /mnt/backups")
     with admin.changing_nothing():
@@ -156,7 +156,9 @@ def upgrade(admin: Admin) -> None:
     require("0.4.0" not in admin.run("ansible-galaxy collection list retcd.cluster"), "the old collection is still installed")
     upgrade_and_roll_back(admin, layer.FIRST_COLLECTION, old)
     require(admin.run(read_secrets) == secrets, "a key has changed")
-    admin.run("git init -q; git add pki backup.key || true; ! git grep --cached -E 'PRIVATE KEY|AGE-SECRET-KEY'")
+    admin.run("git init -q")
+    output = " ".join(admin.play("apply --check").split())
+    require(output.count("would stage private keys") == 2, f"pki and backup.key should each get a warning:\n{output[-3000:]}")
 
 
 def set_up_as_in(admin: Admin, release: layer.Release) -> None:
