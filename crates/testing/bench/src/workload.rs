@@ -232,7 +232,7 @@ impl Bench {
         pb::TxnRequest { success: indexes.map(put).collect(), ..Default::default() }
     }
 
-    /// Puts keys `0..count`, so that ranges find them.
+    /// Puts keys `0..count`, so that ranges find them at every member.
     async fn prefill(&self, count: u64) -> Result<()> {
         let target = self.target(TXN);
         let mut index = 0;
@@ -244,6 +244,14 @@ impl Bench {
                 .await
                 .context("put the keys that are to be read")?;
             index = end;
+        }
+        // A serializable range misses keys that its member has not applied yet. A linearizable one waits for them.
+        let barrier = pb::RangeRequest { key: self.key(0), ..Default::default() };
+        for connection in &self.connections {
+            connection
+                .unary(&self.target(RANGE), frame(&barrier))
+                .await
+                .context("wait until each member has the keys")?;
         }
         Ok(())
     }
