@@ -98,7 +98,7 @@ pub(super) struct Swarm {
     pub(super) page_size: u32,
     pub(super) compaction_batch: usize,
     pub(super) files_kept: usize,
-    /// See [`stages::LogFiles::extends_catch_up`].
+    /// See [`stages::log::LogFiles::extends_catch_up`].
     pub(super) extends_catch_up: bool,
     /// Whether followers behave as near their quota: they wait for compactions, which skip their hash.
     pub(super) is_near_quota: bool,
