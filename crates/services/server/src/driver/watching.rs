@@ -17,7 +17,7 @@
 //! | 1/8 | small chunks, one for each stream | the pool counts as exhausted, so connections drop stalled streams |
 //!
 //! Lock order: the stage is locked for one batch, one round of catching up, or one poll. Wakers are called
-//! after the lock is released.
+//! after the lock is released. A `Mutex` is not fair, so waiting threads pass a turnstile: see [`Watching::lock_fairly`].
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::ControlFlow;
@@ -74,6 +74,8 @@ pub(crate) struct Watching {
     skipped: AtomicI64,
     /// The size of [`State::events`], for streams that do not hold the lock.
     events_bytes: AtomicUsize,
+    /// Held by the thread that is next to lock `state`.
+    turnstile: Mutex<()>,
     state: Mutex<State>,
 }
 
@@ -112,6 +114,7 @@ impl Watching {
             mailbox_bytes: AtomicUsize::new(0),
             skipped: AtomicI64::new(0),
             events_bytes: AtomicUsize::new(0),
+            turnstile: Mutex::new(()),
             state: Mutex::new(state),
         }
     }
@@ -184,6 +187,16 @@ impl Watching {
 
     /// Locks the stage. Ignores poisoning: [`Self::run`] checks for it, and stops the member.
     fn lock(&self) -> MutexGuard<'_, State> {
+        if let Ok(state) = self.state.try_lock() {
+            return state;
+        }
+        self.lock_fairly()
+    }
+
+    /// Like [`Self::lock`], but does not overtake a thread that already waits. While watchers catch up, the stage's thread locks
+    /// again before a woken thread can run. That would starve the streams, and all other requests on their worker threads.
+    fn lock_fairly(&self) -> MutexGuard<'_, State> {
+        let _next = self.turnstile.lock().unwrap_or_else(PoisonError::into_inner);
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -215,7 +228,7 @@ impl Watching {
             if inbox.take(&mut batch, deadline) == Wait::Closed {
                 return Ok(());
             }
-            let mut state = self.lock();
+            let mut state = self.lock_fairly();
             assert!(!self.state.is_poisoned(), "another thread panicked in the watch stage");
             if let Some(failure) = state.failure.take() {
                 return Err(failure);
@@ -461,6 +474,31 @@ mod tests {
             }
         }
         assert_eq!(events, 10);
+        member.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn waiting_stream_gets_the_lock_before_the_next_round() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = unconnected::config(dir.path());
+        let (member, _routes, watching) = unconnected::start_with_watch_stage(config).await;
+        // Not the member's own stage, whose thread could be the one that waits.
+        let watching =
+            Arc::new(Watching::new(&watching.server, watching.epoch, watching.inbox.clone()));
+
+        std::thread::scope(|scope| {
+            let round = watching.lock_fairly();
+            let opening = scope.spawn(|| watching.open(StreamClient::default()));
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while watching.turnstile.try_lock().is_ok() {
+                assert!(Instant::now() < deadline, "the stream waits for the lock");
+                std::thread::yield_now();
+            }
+            drop(round);
+            let streams = watching.lock_fairly().stage.streams();
+            assert_eq!(streams, 1);
+            opening.join().unwrap();
+        });
         member.stop().await;
     }
 
