@@ -193,8 +193,8 @@ impl Watching {
         self.lock_fairly()
     }
 
-    /// Like [`Self::lock`], but does not overtake a thread that already waits. While watchers catch up, the stage's thread locks
-    /// again before a woken thread can run. That would starve the streams, and all other requests on their worker threads.
+    /// Like [`Self::lock`], but does not overtake a thread that already waits. The stage's thread must use this between rounds
+    /// of catching up. Otherwise it relocks before a woken stream can run, and starves all requests on that stream's worker thread.
     fn lock_fairly(&self) -> MutexGuard<'_, State> {
         let _next = self.turnstile.lock().unwrap_or_else(PoisonError::into_inner);
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
