@@ -1,12 +1,46 @@
 //! The standard library's locks without poisoning, and our own [protocols of atomics](atomic).
 //!
 //! A panic ends the process, or stops an embedded member. Its other threads must then still get their locks, so that they can stop too.
+//!
+//! **A lock that client threads take is held for no I/O and no unbounded loop.** Test builds check that: see [`rule`].
 
 pub mod atomic;
+pub mod rule;
 
+use std::ops::{Deref, DerefMut};
 use std::sync::{self, PoisonError, TryLockError};
-pub use std::sync::{MutexGuard, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
+
+use crate::rule::Hold;
+
+/// See [`sync::MutexGuard`].
+pub type MutexGuard<'a, T> = Guard<sync::MutexGuard<'a, T>>;
+/// See [`sync::RwLockReadGuard`].
+pub type RwLockReadGuard<'a, T> = Guard<sync::RwLockReadGuard<'a, T>>;
+/// See [`sync::RwLockWriteGuard`].
+pub type RwLockWriteGuard<'a, T> = Guard<sync::RwLockWriteGuard<'a, T>>;
+
+/// A guard of the standard library, which the [`rule`] counts.
+#[derive(Debug)]
+#[must_use = "the lock is released when this is dropped"]
+pub struct Guard<G> {
+    inner: G,
+    hold: Hold,
+}
+
+impl<G: Deref> Deref for Guard<G> {
+    type Target = G::Target;
+
+    fn deref(&self) -> &G::Target {
+        &self.inner
+    }
+}
+
+impl<G: DerefMut> DerefMut for Guard<G> {
+    fn deref_mut(&mut self) -> &mut G::Target {
+        &mut self.inner
+    }
+}
 
 /// See [`sync::Mutex`].
 #[derive(Debug, Default)]
@@ -26,17 +60,25 @@ impl<T> Mutex<T> {
 
 impl<T: ?Sized> Mutex<T> {
     /// Blocks until it has the lock.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub fn lock(&self) -> MutexGuard<'_, T> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        Guard { hold: Hold::short(), ..self.lock_for_long() }
+    }
+
+    /// Like [`Mutex::lock`], but exempt from the [`rule`]. Only for a lock that no client thread waits for.
+    pub fn lock_for_long(&self) -> MutexGuard<'_, T> {
+        Guard { inner: self.0.lock().unwrap_or_else(PoisonError::into_inner), hold: Hold::long() }
     }
 
     /// Takes the lock if it is free.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
-        match self.0.try_lock() {
-            Ok(guard) => Some(guard),
-            Err(TryLockError::Poisoned(error)) => Some(error.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        }
+        let inner = match self.0.try_lock() {
+            Ok(guard) => guard,
+            Err(TryLockError::Poisoned(error)) => error.into_inner(),
+            Err(TryLockError::WouldBlock) => return None,
+        };
+        Some(Guard { inner, hold: Hold::short() })
     }
 
     /// Returns the value without locking.
@@ -56,8 +98,15 @@ impl<T> RwLock<T> {
     }
 
     /// Blocks until it has shared access.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        Guard { hold: Hold::short(), ..self.read_for_long() }
+    }
+
+    /// Like [`RwLock::read`], but exempt from the [`rule`]. Only while no other thread can want to write: a writer that waits blocks
+    /// all readers.
+    pub fn read_for_long(&self) -> RwLockReadGuard<'_, T> {
+        Guard { inner: self.0.read().unwrap_or_else(PoisonError::into_inner), hold: Hold::long() }
     }
 
     /// Returns the value without locking.
@@ -66,8 +115,9 @@ impl<T> RwLock<T> {
     }
 
     /// Blocks until it has exclusive access.
+    #[cfg_attr(debug_assertions, track_caller)]
     pub fn write(&self) -> RwLockWriteGuard<'_, T> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        Guard { inner: self.0.write().unwrap_or_else(PoisonError::into_inner), hold: Hold::short() }
     }
 }
 
@@ -78,7 +128,8 @@ pub struct Condvar(sync::Condvar);
 impl Condvar {
     /// Releases the lock until a notification.
     pub fn wait<'a, T>(&self, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
-        self.0.wait(guard).unwrap_or_else(PoisonError::into_inner)
+        let Guard { inner, hold } = guard;
+        Guard { inner: self.0.wait(inner).unwrap_or_else(PoisonError::into_inner), hold }
     }
 
     /// Releases the lock until a notification, or for this long.
@@ -87,7 +138,10 @@ impl Condvar {
         guard: MutexGuard<'a, T>,
         timeout: Duration,
     ) -> (MutexGuard<'a, T>, sync::WaitTimeoutResult) {
-        self.0.wait_timeout(guard, timeout).unwrap_or_else(PoisonError::into_inner)
+        let Guard { inner, hold } = guard;
+        let (inner, result) =
+            self.0.wait_timeout(inner, timeout).unwrap_or_else(PoisonError::into_inner);
+        (Guard { inner, hold }, result)
     }
 
     /// Wakes one waiting thread.

@@ -31,7 +31,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use locks::{Mutex, MutexGuard};
 use machine::{Effect, Machine};
 use prost::Message as _;
 use proto::etcdserverpb::AlarmType;
@@ -526,8 +525,8 @@ impl<W> ApplyStage<W> {
     /// Nor does the empty entry of an earlier term count: revocations of that term may follow it.
     fn count_leases(&mut self, term: u64, env: &impl Environment) {
         let lessor = self.machine.lessor();
-        let mut lessor = lock(&lessor);
-        if self.leader_term == Some(Term(term)) && !lessor.is_primary() && !self.is_quarantined() {
+        let is_primary = lessor.lock().is_primary();
+        if self.leader_term == Some(Term(term)) && !is_primary && !self.is_quarantined() {
             lessor.promote(term, self.policy.lease_extension, env.now());
         }
     }
@@ -535,7 +534,7 @@ impl<W> ApplyStage<W> {
     fn set_leadership(&mut self, term: Option<Term>) {
         self.leader_term = term;
         if term.is_none() {
-            lock(&self.machine.lessor()).demote();
+            self.machine.lessor().demote();
         }
         tracing::debug!(is_leader = term.is_some(), "leadership changed");
     }
@@ -596,9 +595,4 @@ fn conf_change(
     let change = raft::codec::decode_conf_change(Bytes::from(change.encode_to_vec()))
         .map_err(|error| machine::Fatal::Entry { index: index.0, what: error.to_string() })?;
     Ok(Input::ConfChangeApplied { index, change: change.into() })
-}
-
-/// Locks the lessor. Its calls leave it whole, so the panic of another thread says nothing about it.
-fn lock(lessor: &Mutex<lease::Lessor>) -> MutexGuard<'_, lease::Lessor> {
-    lessor.lock()
 }

@@ -22,7 +22,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use lease::{LeaseId, Lessor};
+use lease::{LeaseId, SharedLessor};
 use raft::Term;
 
 /// See the [module's documentation](self). The default covers nothing.
@@ -71,13 +71,13 @@ impl Authority {
     /// Returns the leases to revoke and checkpoint in [`Authority::term`]. A leader that is cut off gets none: it cannot tell whether
     /// clients still send keep-alives.
     #[must_use]
-    pub fn due_leases(self, lessor: &mut Lessor, now: Duration) -> DueLeases {
-        if lessor.primary_term() != Some(self.term.0) || now > self.expires_until {
+    pub fn due_leases(self, lessor: &SharedLessor, now: Duration) -> DueLeases {
+        if now > self.expires_until {
             return DueLeases::default();
         }
         DueLeases {
-            expired: lessor.expired(now, lease::EXPIRED_PER_ROUND),
-            checkpoints: lessor.due_checkpoints(now, usize::MAX),
+            expired: lessor.expired(self.term.0, now, lease::EXPIRED_PER_ROUND),
+            checkpoints: lessor.due_checkpoints(self.term.0, now),
         }
     }
 
@@ -105,14 +105,14 @@ mod tests {
         let (mut writer, _) = backend::open(&vfs::sim::SimDisk::new().dir(), &options).unwrap();
         let config =
             lease::Config { min_ttl: 1, retry_after: seconds(3), checkpoint_interval: None };
-        let mut lessor = Lessor::new(config);
+        let lessor = SharedLessor::new(lease::Lessor::new(config));
         lessor.promote(term.0, Duration::ZERO, Duration::ZERO);
-        lessor.grant(LeaseId(7), 3, Duration::ZERO, &mut writer).unwrap();
+        lessor.lock().grant(LeaseId(7), 3, Duration::ZERO, &mut writer).unwrap();
 
         let sent = Authority::of_heartbeat(term, seconds(10), seconds(1));
         let authority = sent.confirmed(seconds(11), seconds(1));
         assert!(!authority.covers(term.0, seconds(11)));
-        assert_eq!(authority.due_leases(&mut lessor, seconds(12)), DueLeases::default());
-        assert_eq!(authority.due_leases(&mut lessor, seconds(11)).expired, [LeaseId(7)]);
+        assert_eq!(authority.due_leases(&lessor, seconds(12)), DueLeases::default());
+        assert_eq!(authority.due_leases(&lessor, seconds(11)).expired, [LeaseId(7)]);
     }
 }

@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use lease::{LeaseId, Lessor, Pace};
+use lease::{LeaseId, Lessor, Pace, SharedLessor};
 use raft::{LogIndex, Term};
 
 use crate::Authority;
@@ -65,7 +65,7 @@ impl Expiry {
     }
 
     /// Begins the round that is due. It may be empty.
-    pub fn begin_round(&mut self, leader: &Leader, lessor: &mut Lessor, now: Duration) -> Round {
+    pub fn begin_round(&mut self, leader: &Leader, lessor: &SharedLessor, now: Duration) -> Round {
         if leader.term != self.term {
             *self = Self { term: leader.term, pace: Pace::default() };
         }
@@ -73,7 +73,7 @@ impl Expiry {
             true => DueLeases::default(),
             false => leader.authority.due_leases(lessor, now),
         };
-        let paced = (self.term, self.pace.begin_round(lessor, &due.expired, now));
+        let paced = (self.term, self.pace.begin_round(&lessor.lock(), &due.expired, now));
         Round { term: leader.authority.term, due, paced }
     }
 
@@ -112,7 +112,7 @@ mod tests {
     }
 
     /// Returns the lessor of term 1, with enough expired leases for many rounds.
-    fn lessor() -> (Lessor, backend::Writer) {
+    fn lessor() -> (SharedLessor, backend::Writer) {
         let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
         let (mut writer, _) = backend::open(&vfs::sim::SimDisk::new().dir(), &options).unwrap();
         let mut lessor = Lessor::new(lease::Config::default());
@@ -120,13 +120,13 @@ mod tests {
         for id in (1..).map(LeaseId).take(5 * EXPIRED_PER_ROUND) {
             lessor.grant(id, 10, Duration::ZERO, &mut writer).unwrap();
         }
-        (lessor, writer)
+        (SharedLessor::new(lessor), writer)
     }
 
     #[test]
     fn time_as_a_follower_does_not_count_as_the_duration_of_a_round() {
-        let (mut expiry, (mut lessor, _)) = (Expiry::default(), lessor());
-        let old = expiry.begin_round(&leader(1), &mut lessor, NOW);
+        let (mut expiry, (lessor, _)) = (Expiry::default(), lessor());
+        let old = expiry.begin_round(&leader(1), &lessor, NOW);
         assert_eq!(old.due.expired.len(), EXPIRED_PER_ROUND);
         lessor.demote();
         lessor.promote(3, Duration::ZERO, NOW);
@@ -135,7 +135,7 @@ mod tests {
         assert_eq!(expiry.deadline(&leader(3), &[]), Some(Duration::ZERO));
         // These rounds use up etcd's rate, so only the rest after them decides about the next.
         for _ in 0..4 {
-            let round = expiry.begin_round(&leader(3), &mut lessor, later);
+            let round = expiry.begin_round(&leader(3), &lessor, later);
             expiry.end_round(round, later);
         }
         expiry.end_round(old, later);
@@ -151,18 +151,18 @@ mod tests {
             Leader { authority: Authority::default(), ..leader(1) },
         ] {
             let mut expiry = Expiry::default();
-            assert_eq!(expiry.begin_round(&leader, &mut lessor().0, NOW).due, DueLeases::default());
+            assert_eq!(expiry.begin_round(&leader, &lessor().0, NOW).due, DueLeases::default());
             assert!(!expiry.needs_voters() && expiry.deadline(&leader, &[]) > Some(NOW));
         }
     }
 
     #[test]
     fn new_lease_with_the_id_of_an_expired_one_is_not_revoked() {
-        let (mut lessor, mut writer) = lessor();
-        let id = Expiry::default().begin_round(&leader(1), &mut lessor, NOW).due.expired[0];
-        assert!(is_still_due(id, &mut lessor, NOW));
+        let (lessor, mut writer) = lessor();
+        let id = Expiry::default().begin_round(&leader(1), &lessor, NOW).due.expired[0];
+        assert!(is_still_due(id, &mut lessor.lock(), NOW));
         lessor.revoke(id, &mut writer).unwrap();
-        lessor.grant(id, 10, NOW, &mut writer).unwrap();
-        assert!(!is_still_due(id, &mut lessor, NOW));
+        lessor.lock().grant(id, 10, NOW, &mut writer).unwrap();
+        assert!(!is_still_due(id, &mut lessor.lock(), NOW));
     }
 }

@@ -1,13 +1,13 @@
 //! The watch stage: when the hub gets events, and when watchers that lag behind are brought forward.
 //!
 //! The hub ([`mvcc::watch`]) keeps the watchers and their queues. This module decides what it is told and when. After each
-//! [`turn`](WatchStage::turn) the streams that [`Hub::take_ready`] names have something to send.
+//! [`turn`](WatchStage::turn) the caller wakes the streams of [`Hub::take_wakers`].
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mvcc::watch::{Hub, Limits, StreamId};
+use mvcc::watch::{Hub, Limits, Queue, StreamId};
 use mvcc::{EventBatch, Reader, StorageError};
 
 /// Work for the watch stage.
@@ -32,26 +32,16 @@ pub enum Work {
 pub struct WatchStage {
     /// The watchers.
     pub hub: Hub,
-    /// The streams that the stage has closed itself. The caller takes them, and ends them with an error.
-    pub closed: Vec<StreamId>,
     streams: usize,
     /// Rows of history that are read before live events get their turn again.
     catch_up_rows: usize,
-    /// Whether the last turn left watchers behind that can be brought forward at once.
-    is_behind: bool,
 }
 
 impl WatchStage {
     /// Makes the stage for a store at this revision.
     #[must_use]
     pub fn new(revision: i64, limits: Limits, catch_up_rows: usize) -> Self {
-        Self {
-            hub: Hub::new(revision, limits),
-            closed: Vec::new(),
-            streams: 0,
-            catch_up_rows,
-            is_behind: false,
-        }
+        Self { hub: Hub::new(revision, limits), streams: 0, catch_up_rows }
     }
 
     /// Hands over what gathered, and brings lagging watchers forward by one round. Breaks at [`Work::Stop`].
@@ -85,11 +75,11 @@ impl WatchStage {
             }
         }
         self.hub.tick(now);
-        self.is_behind = self.hub.needs_catch_up()
-            && self
-                .hub
-                .catch_up(store, self.catch_up_rows)
-                .or_else(|error| self.close_after(error, true).map(|()| false))?;
+        if self.hub.needs_catch_up()
+            && let Err(error) = self.hub.catch_up(store, self.catch_up_rows)
+        {
+            self.close_after(error, true)?;
+        }
         Ok(ControlFlow::Continue(()))
     }
 
@@ -98,25 +88,31 @@ impl WatchStage {
         if !error.is_damage() {
             return Err(error);
         }
-        self.closed.extend(self.hub.close_streams(only_lagging));
+        self.hub.close_streams(only_lagging);
         Ok(())
     }
 
     /// Returns when the next turn is due, if no work comes before. `now` if watchers can be brought forward at once.
     #[must_use]
     pub fn deadline(&self, now: Duration) -> Option<Duration> {
-        if self.is_behind { Some(now) } else { self.hub.next_tick() }
+        if self.hub.needs_catch_up() { Some(now) } else { self.hub.next_tick() }
     }
 
     /// Opens a stream that gets progress at this interval. The apply stage sends no events while there is no stream, so the
     /// caller must count this one before it asks the store for its revision.
-    pub fn open_stream(&mut self, revision: i64, now: Duration, interval: Duration) -> StreamId {
+    pub fn open_stream(
+        &mut self,
+        queue: Arc<Queue>,
+        revision: i64,
+        now: Duration,
+        interval: Duration,
+    ) -> StreamId {
         self.streams += 1;
         if self.streams == 1 {
             // Entries that were applied while there was no stream sent no events.
             self.hub.resync(revision);
         }
-        self.hub.open_stream(now, interval)
+        self.hub.open_stream_with(queue, now, interval)
     }
 
     /// Returns how many streams are open.

@@ -102,6 +102,7 @@ impl Acceptor {
         }
         let about =
             || Refused { server_name: hello_info.server_name.clone(), ..Refused::default() };
+        self.files.refresh().await;
         let config = config(&self.files, &self.protocols, hidden_name.is_some())
             .map_err(io::Error::other)?;
         let stream = match begun.into_stream(config).into_fallible().await {
@@ -150,12 +151,12 @@ fn config(
         .with_protocol_versions(&settings.versions.list())?;
     let config = match settings.asks_for_certificates() {
         true if hides_name => {
-            config.with_client_cert_verifier(Arc::new(RestoringVerifier(files.verifier(None)?)))
+            config.with_client_cert_verifier(Arc::new(RestoringVerifier(files.verifier(None))))
         }
-        true => config.with_client_cert_verifier(files.verifier(None)?),
+        true => config.with_client_cert_verifier(files.verifier(None)),
         false => config.with_no_client_auth(),
     };
-    let mut config = config.with_cert_resolver(files.resolver()?.ok_or(Error::NoPair)?);
+    let mut config = config.with_cert_resolver(files.resolver().ok_or(Error::NoPair)?);
     config.alpn_protocols = protocols.to_vec();
     // A resumed session would skip the check of certificates that have been revoked or replaced. Connections are
     // long-lived, so resumption would save little.

@@ -113,6 +113,7 @@ impl Connector {
         let name = self.files.settings.server_name.as_deref().unwrap_or(name);
         // The zone of an IPv6 address is not part of a certificate.
         let name = name.split_once('%').map_or(name, |(address, _)| address);
+        self.files.refresh().await;
         let config = config(&self.files, &self.protocols, name).map_err(io::Error::other)?;
         // rustls needs the name only for SNI, and sends none for an address.
         let name = ServerName::try_from(name.to_owned())
@@ -130,8 +131,8 @@ fn config(files: &Files, protocols: &[Vec<u8>], host: &str) -> Result<Arc<Client
     let config = ClientConfig::builder_with_provider(provider_with(&files.settings.ciphers))
         .with_protocol_versions(&files.settings.versions.list())?
         .dangerous()
-        .with_custom_certificate_verifier(files.verifier(Some(host))?);
-    let mut config = match files.resolver()? {
+        .with_custom_certificate_verifier(files.verifier(Some(host)));
+    let mut config = match files.resolver() {
         Some(pair) => config.with_client_cert_resolver(pair),
         None => config.with_no_client_auth(),
     };

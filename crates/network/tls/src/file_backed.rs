@@ -1,7 +1,9 @@
 //! A value that is built from files, and rebuilt when they change.
 //!
-//! Operators and their tools replace files while the member runs. Whenever the value is requested, the files'
-//! metadata is checked. If it has changed, the files are read again. While they are unusable, the last good value stays in use.
+//! Operators and their tools replace files while the member runs. [`FileBacked::reload`] checks the files'
+//! metadata. If it has changed, the files are read again. While they are unusable, the last good value stays in use.
+//!
+//! The files may be on a mount that hangs. [`FileBacked::current`] never waits for them.
 
 #[cfg(unix)]
 use std::os::unix::fs::MetadataExt as _;
@@ -24,13 +26,14 @@ type Load<T> = dyn Fn(Option<&T>) -> Result<T, Error> + Send + Sync;
 pub(crate) struct FileBacked<T> {
     files: Vec<PathBuf>,
     load: Box<Load<T>>,
-    /// Held while the files are checked and read.
+    /// The versions of the files that the value was built from. Held while the files are checked and read.
+    stamps: Mutex<Vec<Stamp>>,
+    /// Held only to copy or replace it.
     state: Mutex<State<T>>,
 }
 
 struct State<T> {
-    /// The value, and the versions of the files that it was built from.
-    loaded: Option<(Arc<T>, Vec<Stamp>)>,
+    value: Option<Arc<T>>,
     /// Why the current files are not in use.
     error: Option<String>,
 }
@@ -41,52 +44,62 @@ impl<T> FileBacked<T> {
         files: Vec<PathBuf>,
         load: impl Fn(Option<&T>) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Self {
-        Self { files, load: Box::new(load), state: Mutex::new(State { loaded: None, error: None }) }
+        let state = Mutex::new(State { value: None, error: None });
+        Self { files, load: Box::new(load), stamps: Mutex::default(), state }
     }
 
-    /// Returns the value for the current files, or else the last good one.
+    /// Returns the last good value.
+    ///
+    /// # Errors
+    /// Why the files have never been usable.
+    pub(crate) fn current(&self) -> Result<Arc<T>, String> {
+        let state = self.state.lock();
+        match (&state.value, &state.error) {
+            (Some(value), _) => Ok(Arc::clone(value)),
+            (None, Some(error)) => Err(error.clone()),
+            (None, None) => Err(format!("{:?} has not been read yet", self.files)),
+        }
+    }
+
+    /// Returns the value for the current files, or else the last good one. Blocks.
     ///
     /// # Errors
     /// The files have never been usable.
-    pub(crate) fn get(&self) -> Result<Arc<T>, Error> {
-        let mut state = self.state.lock();
-        let result = self.reload(&mut state);
-        let text = result.as_ref().err().map(Error::to_string);
-        if text.is_some() && text != state.error && state.loaded.is_some() {
-            tracing::warn!(
-                error = text,
-                "failed to reload a TLS file; its previous content stays in use"
-            );
+    pub(crate) fn reload(&self) -> Result<Arc<T>, Error> {
+        let mut stamps = self.stamps.lock_for_long();
+        let previous = self.state.lock().value.clone();
+        let result = self.read(&mut stamps, previous.as_ref());
+        let error = result.as_ref().err().map(Error::to_string);
+        if error.is_some() && error != self.error() && previous.is_some() {
+            tracing::warn!(error, "failed to reload a TLS file; its previous content stays in use");
         }
-        state.error = text;
+        let result = result.or_else(|error| previous.clone().ok_or(error));
+        *self.state.lock() = State { value: result.as_ref().ok().cloned(), error };
         result
-            .or_else(|error| state.loaded.as_ref().map(|(value, _)| Arc::clone(value)).ok_or(error))
     }
 
-    /// Returns why the last [`FileBacked::get`] could not use the current files.
+    /// Returns why the last [`FileBacked::reload`] could not use the current files.
     pub(crate) fn error(&self) -> Option<String> {
         self.state.lock().error.clone()
     }
 
-    fn reload(&self, state: &mut State<T>) -> Result<Arc<T>, Error> {
-        let stamps = self.stamps()?;
-        let previous = state.loaded.as_ref();
-        if let Some((value, _)) = previous.filter(|(_, old)| *old == stamps) {
+    fn read(&self, known: &mut Vec<Stamp>, previous: Option<&Arc<T>>) -> Result<Arc<T>, Error> {
+        let stamps: Vec<Stamp> =
+            self.files.iter().map(|path| stamp(path)).collect::<Result<_, _>>()?;
+        if let Some(value) = previous
+            && *known == stamps
+        {
             return Ok(Arc::clone(value));
         }
-        let value = Arc::new((self.load)(previous.map(|(value, _)| &**value))?);
+        let value = Arc::new((self.load)(previous.map(Arc::as_ref))?);
         // At the start, the complete blocks of a file count, as in etcd. Later, the rest is probably still being written.
         for (path, before) in self.files.iter().zip(&stamps).filter(|_| previous.is_some()) {
             if pem::is_incomplete(path)? || stamp(path)? != *before {
                 return Err(Error::content(path, "the file is incomplete"));
             }
         }
-        state.loaded = Some((Arc::clone(&value), stamps));
+        *known = stamps;
         Ok(value)
-    }
-
-    fn stamps(&self) -> Result<Vec<Stamp>, Error> {
-        self.files.iter().map(|path| stamp(path)).collect()
     }
 }
 
@@ -97,6 +110,7 @@ impl<T> std::fmt::Debug for FileBacked<T> {
 }
 
 fn stamp(path: &Path) -> Result<Stamp, Error> {
+    locks::rule::check_io();
     let metadata = std::fs::metadata(path).map_err(|source| Error::file(path, source))?;
     // A pipe, as in `--cert <(command)`, can be read only once.
     Ok(if metadata.is_file() {

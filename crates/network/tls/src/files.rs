@@ -1,8 +1,12 @@
 //! The files of an [`Acceptor`](crate::Acceptor) or a [`Connector`](crate::Connector), and their content in use.
+//!
+//! Each handshake begins with [`Files::refresh`], which reloads changed files on a blocking thread. So a mount that hangs stops no
+//! thread that serves connections. It delays handshakes by [`RELOAD_LIMIT`], and they then use the last good content.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use rustls::sign::SingleCertAndKey;
 
@@ -12,6 +16,11 @@ use crate::rules::Rules;
 use crate::verify::{Trusted, Verifier};
 use crate::x509::Purpose;
 use crate::{Certificate, Error, Pair, Pem, Settings, Validity, fingerprint, pem};
+
+/// How long a handshake waits for its files. Peers give up on a handshake after five seconds by default.
+const RELOAD_LIMIT: Duration = Duration::from_secs(2);
+
+const WAS_LOADED: &str = "the files were usable when they were first loaded";
 
 /// The setting that names a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +68,8 @@ pub(crate) struct Files {
     /// `None` if the other side is not verified.
     trusted: Option<FileBacked<Trusted>>,
     rules: Arc<Rules>,
+    /// When the last reload for a handshake began. Locked while one runs, so that a hung mount takes only one thread.
+    reloaded_at: Arc<tokio::sync::Mutex<Instant>>,
 }
 
 impl Files {
@@ -117,25 +128,60 @@ impl Files {
             pair: identity.or(pair.map(|(kind, pair)| (kind, watch(pair)))),
             trusted,
             rules: Arc::new(rules),
+            reloaded_at: Arc::new(tokio::sync::Mutex::new(Instant::now())),
         };
-        files.verifier(None)?;
-        files.resolver()?;
+        files.reload()?;
         Ok(files)
     }
 
+    /// Reloads the files that have changed. Blocks. Once this has succeeded, it never fails.
+    fn reload(&self) -> Result<(), Error> {
+        if let Some(trusted) = &self.trusted {
+            trusted.reload()?;
+        }
+        self.reload_pair().map(drop)
+    }
+
+    /// Waits for a reload that begins after this call, for at most [`RELOAD_LIMIT`].
+    pub(crate) async fn refresh(self: &Arc<Self>) {
+        let called_at = Instant::now();
+        let reloading = async {
+            let mut reloaded_at = Arc::clone(&self.reloaded_at).lock_owned().await;
+            if *reloaded_at > called_at {
+                return Ok(());
+            }
+            let files = Arc::clone(self);
+            let reload = move || {
+                *reloaded_at = Instant::now();
+                if files.trusted.is_some() {
+                    files.rules.reload();
+                }
+                let result = files.reload();
+                drop(reloaded_at);
+                result.map_err(|error| error.to_string())
+            };
+            tokio::task::spawn_blocking(reload).await.map_err(|error| error.to_string())?
+        };
+        let result = tokio::time::timeout(RELOAD_LIMIT, reloading).await;
+        if let Err(error) = result.unwrap_or_else(|_| Err("reading the files timed out".to_owned()))
+        {
+            tracing::warn!(error, "failed to reload a TLS file; its previous content stays in use");
+        }
+    }
+
     /// Returns the verifier for one handshake.
-    pub(crate) fn verifier(&self, host: Option<&str>) -> Result<Arc<Verifier>, Error> {
-        let trusted = self.trusted.as_ref().map(FileBacked::get).transpose()?;
-        Ok(Arc::new(Verifier {
-            trusted,
+    pub(crate) fn verifier(&self, host: Option<&str>) -> Arc<Verifier> {
+        Arc::new(Verifier {
+            trusted: self.trusted.as_ref().map(|trusted| trusted.current().expect(WAS_LOADED)),
             rules: Arc::clone(&self.rules),
             host: host.map(str::to_owned),
-        }))
+        })
     }
 
     /// Returns this side's certificate for one handshake.
-    pub(crate) fn resolver(&self) -> Result<Option<Arc<SingleCertAndKey>>, Error> {
-        Ok(self.current_pair()?.map(|loaded| Arc::new(Arc::clone(&loaded.key).into())))
+    pub(crate) fn resolver(&self) -> Option<Arc<SingleCertAndKey>> {
+        let (_, pair) = self.pair.as_ref()?;
+        Some(Arc::new(Arc::clone(&pair.current().expect(WAS_LOADED).key).into()))
     }
 
     /// Reloads the files that have changed, and describes all.
@@ -151,7 +197,7 @@ impl Files {
         let pair = self.pair.as_ref().map(|(kind, pair)| FileStatus {
             kind: *kind,
             in_use: self
-                .current_pair()
+                .reload_pair()
                 .ok()
                 .flatten()
                 .map(|loaded| describe(&loaded.chain))
@@ -164,11 +210,11 @@ impl Files {
                 FileStatus {
                     kind: FileKind::TrustedCa,
                     in_use: trusted
-                        .get()
+                        .reload()
                         .map(|loaded| describe(&loaded.certificates))
                         .unwrap_or_default(),
                     // A renewed CA admits the same certificates.
-                    trust: trusted.get().ok().and_then(|loaded| {
+                    trust: trusted.current().ok().and_then(|loaded| {
                         summary(
                             "trusted",
                             loaded
@@ -187,13 +233,13 @@ impl Files {
             .collect()
     }
 
-    fn current_pair(&self) -> Result<Option<Arc<LoadedPair>>, Error> {
+    fn reload_pair(&self) -> Result<Option<Arc<LoadedPair>>, Error> {
         let Some((kind, pair)) = &self.pair else { return Ok(None) };
-        let loaded = pair.get()?;
+        let loaded = pair.reload()?;
         match self.settings.pair.as_ref().filter(|_| *kind == FileKind::Generated) {
             #[cfg(unix)]
             Some(files) if crate::generated::renew_if_due(files, &loaded.chain[0]) => {
-                pair.get().map(Some)
+                pair.reload().map(Some)
             }
             Some(_) | None => Ok(Some(loaded)),
         }
@@ -222,6 +268,34 @@ fn trusted_in(source: pem::Source<'_>, purpose: Purpose) -> Result<Trusted, Erro
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn handshakes_use_the_last_content_while_a_reload_hangs() {
+        let (end, ended) = std::sync::mpsc::channel::<()>();
+        let ended = locks::Mutex::new(ended);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let trusted = FileBacked::new(vec![file.path().to_owned()], move |previous| {
+            if previous.is_some() {
+                ended.lock_for_long().recv().unwrap_err();
+            }
+            Ok(Trusted::new(Vec::new()))
+        });
+        let first = trusted.reload().unwrap();
+        let files = Arc::new(Files {
+            settings: Settings::default(),
+            pair: None,
+            trusted: Some(trusted),
+            rules: Arc::default(),
+            reloaded_at: Arc::new(tokio::sync::Mutex::new(Instant::now())),
+        });
+        let is_first = || Arc::ptr_eq(files.verifier(None).trusted.as_ref().unwrap(), &first);
+        std::fs::write(&file, "changed").unwrap();
+        tokio::join!(files.refresh(), files.refresh());
+        assert!(is_first());
+        drop(end);
+        drop(files.reloaded_at.lock().await);
+        assert!(!is_first());
+    }
 
     #[test]
     fn bundle_has_all_its_cas_however_it_is_saved() {

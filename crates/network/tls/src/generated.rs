@@ -125,7 +125,7 @@ pub(crate) fn renew_if_due(pair: &Pair, current: &Certificate) -> bool {
     if !is_due(current) {
         return false;
     }
-    let mut failed = FAILED.lock();
+    let mut failed = FAILED.lock_for_long();
     if failed.is_none_or(|at| at.elapsed() >= RENEWAL_DELAY)
         && let Err(error) = renew(pair)
     {

@@ -44,7 +44,7 @@ impl Rules {
     /// [`CertificateError::NotValidForName`].
     pub(crate) fn check(&self, leaf: &Certificate, others: &[Certificate]) -> Result<(), TlsError> {
         if let Some(file) = &self.revoked {
-            let lists = file.get().map_err(|error| TlsError::General(error.to_string()))?;
+            let lists = file.current().map_err(TlsError::General)?;
             // etcd reads only the first list.
             let is_revoked = |found: &&Certificate| {
                 lists
@@ -64,13 +64,21 @@ impl Rules {
         self.names.allow(leaf).then_some(()).ok_or(CertificateError::NotValidForName.into())
     }
 
+    /// Reloads the CRL if its file has changed. Blocks.
+    pub(crate) fn reload(&self) {
+        if let Some(file) = &self.revoked {
+            // If the file has never been usable, `check` refuses each certificate with this error.
+            let _ = file.reload();
+        }
+    }
+
     pub(crate) fn crl_status(&self) -> Option<FileStatus> {
         let file = self.revoked.as_ref()?;
         let in_use = file
-            .get()
+            .reload()
             .map(|lists| lists.iter().filter_map(Crl::in_use).collect())
             .unwrap_or_default();
-        let trust = file.get().ok().and_then(|lists| {
+        let trust = file.current().ok().and_then(|lists| {
             crate::files::summary("revoked", lists.iter().flat_map(|list| &list.serials).collect())
         });
         Some(FileStatus { kind: FileKind::Crl, in_use, trust, error: file.error() })

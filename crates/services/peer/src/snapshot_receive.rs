@@ -197,7 +197,7 @@ fn store(
         }
     };
     let len_bytes = download.len_bytes();
-    let _finishing = shared.receiving.finishing.lock();
+    let _finishing = shared.receiving.finishing.lock_for_long();
     let downloaded = download.keep().map_err(write_failed(shared, index))?;
     if downloaded.is_first_copy() {
         shared.host.downloaded(index, rows);

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use locks::rule::count_steps;
+
 use crate::{Key, LeaseId};
 
 /// An index of the attachments in both directions. They share the bytes of a key, which are a copy: a slice of a
@@ -24,10 +26,24 @@ impl Attachments {
 
     /// Returns the keys of a lease, sorted.
     pub(crate) fn keys(&self, id: LeaseId) -> impl Iterator<Item = &Key> {
+        self.keys_after(id, None)
+    }
+
+    /// Returns the keys of a lease that follow `last`, sorted.
+    pub(crate) fn keys_after<'a>(
+        &'a self,
+        id: LeaseId,
+        last: Option<&Key>,
+    ) -> impl Iterator<Item = &'a Key> + use<'a> {
+        let start = match last {
+            Some(last) => Bound::Excluded((id, Arc::clone(last))),
+            None => Bound::Included((id, Key::default())),
+        };
         self.by_lease
-            .range((Bound::Included((id, Key::default())), Bound::Unbounded))
+            .range((start, Bound::Unbounded))
             .take_while(move |(lease, _)| *lease == id)
             .map(|(_, key)| key)
+            .inspect(|_| count_steps(1))
     }
 
     pub(crate) fn first_key_from(&self, id: LeaseId, from: &[u8]) -> Option<&Key> {
@@ -36,6 +52,7 @@ impl Attachments {
     }
 
     pub(crate) fn attach(&mut self, id: LeaseId, key: &[u8]) {
+        count_steps(1);
         let key: Key = match self.by_key.get_key_value(key) {
             Some((_, &lease)) if lease == id => return,
             Some((key, &lease)) => {
@@ -50,14 +67,15 @@ impl Attachments {
     }
 
     pub(crate) fn detach(&mut self, key: &[u8]) -> Option<LeaseId> {
+        count_steps(1);
         let (key, id) = self.by_key.remove_entry(key)?;
         self.by_lease.remove(&(id, key));
         Some(id)
     }
 
-    /// Detaches all keys of a lease and returns them, sorted.
-    pub(crate) fn take(&mut self, id: LeaseId) -> Vec<Key> {
-        let keys: Vec<Key> = self.keys(id).map(Arc::clone).collect();
+    /// Detaches the first `count` keys of a lease and returns them, sorted.
+    pub(crate) fn take(&mut self, id: LeaseId, count: usize) -> Vec<Key> {
+        let keys: Vec<Key> = self.keys(id).take(count).map(Arc::clone).collect();
         for key in &keys {
             self.by_key.remove(key);
             self.by_lease.remove(&(id, Arc::clone(key)));

@@ -36,18 +36,18 @@ impl Checkpoints {
         if at > now {
             return None;
         }
+        locks::rule::count_steps(1);
         self.remove(id);
         Some(id)
+    }
+
+    pub(crate) fn has_due(&self, now: Duration) -> bool {
+        self.order.first().is_some_and(|(at, _)| *at <= now)
     }
 
     pub(crate) fn remove(&mut self, id: LeaseId) {
         if let Some(at) = self.at.remove(&id) {
             self.order.remove(&(at, id));
         }
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.at.clear();
-        self.order.clear();
     }
 }

@@ -1,24 +1,25 @@
 //! The expiry queue: when to check which lease.
 //!
-//! The queue is a heap, ordered by time. Renewing a lease changes its expiry, but not the heap. When the old time
+//! The queue has one entry for each lease, ordered by time. Renewing a lease changes its expiry, but not the queue. When the old time
 //! comes, the queue finds that the lease expires later, and inserts it again for the new time. So a keep-alive costs
-//! no heap operation, and each lease is checked once in a time to live.
-//!
-//! The `queued_at` field of a lease tells which of its entries is valid. Entries of revoked leases, and older ones of
-//! ids that were granted again, are void. They are removed when their time comes, or when there are too many of them.
+//! no operation on the queue, and each lease is checked once in a time to live.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::{Lease, LeaseId};
 
-/// Number of void entries that are tolerated before the heap is rebuilt.
-const VOID_ENTRIES_TOLERATED: usize = 1024;
+/// If there are at least this many leases, promotion spreads their expiries.
+const SPREAD_FROM: usize = 1000;
+
+/// Maximum number of leases that expire in one second after a promotion: as in etcd, three quarters of the 1000 that it
+/// revokes in a second.
+pub(crate) const SPREAD_PER_SECOND: usize = 750;
 
 #[derive(Debug, Default)]
 pub(crate) struct ExpiryQueue {
-    heap: BinaryHeap<Reverse<(Duration, LeaseId)>>,
+    /// Each lease at its `queued_at`.
+    entries: BTreeSet<(Duration, LeaseId)>,
 }
 
 impl ExpiryQueue {
@@ -27,80 +28,76 @@ impl ExpiryQueue {
         lease.expiry = Some(expiry);
         // An entry that is too early is moved when its time comes. One that is too late would delay the expiry.
         if lease.queued_at.is_none_or(|queued_at| expiry < queued_at) {
+            self.remove(id, lease);
             self.queue(id, lease, expiry);
+        }
+    }
+
+    pub(crate) fn remove(&mut self, id: LeaseId, lease: &Lease) {
+        if let Some(at) = lease.queued_at {
+            self.entries.remove(&(at, id));
         }
     }
 
     fn queue(&mut self, id: LeaseId, lease: &mut Lease, at: Duration) {
         lease.queued_at = Some(at);
-        self.heap.push(Reverse((at, id)));
+        self.entries.insert((at, id));
     }
 
-    /// Returns up to `limit` leases that have expired at `now`, in order of expiry. They are checked again after
-    /// `retry_after`.
-    pub(crate) fn due(
+    /// Checks the first lease, if its time has come. Returns it if it has expired; it is then checked again after `retry_after`.
+    pub(crate) fn check_first(
         &mut self,
         leases: &mut BTreeMap<LeaseId, Lease>,
         now: Duration,
         retry_after: Duration,
-        limit: usize,
-    ) -> Vec<LeaseId> {
-        let mut due = Vec::new();
-        while due.len() < limit {
-            let Some(&Reverse((at, id))) = self.heap.peek() else { break };
-            if at > now {
-                break;
-            }
-            self.heap.pop();
-            let Some(lease) = leases.get_mut(&id) else { continue };
-            if lease.queued_at != Some(at) {
-                continue;
-            }
-            match lease.expiry {
-                Some(expiry) if at < expiry => self.queue(id, lease, expiry),
-                Some(_) => {
-                    // With a retry of zero this loop would find the same lease for ever.
-                    let again = now.saturating_add(retry_after.max(Duration::from_millis(1)));
-                    self.queue(id, lease, again);
-                    due.push(id);
-                }
-                None => lease.queued_at = None,
-            }
+    ) -> Check {
+        let Some(&(at, id)) = self.entries.first().filter(|(at, _)| *at <= now) else {
+            return Check::NoneDue;
+        };
+        locks::rule::count_steps(1);
+        self.entries.pop_first();
+        let lease = leases.get_mut(&id).expect("a lease leaves the queue when it is revoked");
+        let expiry = lease.expiry.expect("a lease in the queue has an expiry");
+        if at < expiry {
+            self.queue(id, lease, expiry);
+            return Check::Renewed;
         }
-        due
+        // With a retry of zero, the caller would find the same lease for ever.
+        self.queue(id, lease, now.saturating_add(retry_after.max(Duration::from_millis(1))));
+        Check::Expired(id)
     }
 
     pub(crate) fn next_look(&self) -> Option<Duration> {
-        self.heap.peek().map(|Reverse((at, _))| *at)
+        self.entries.first().map(|(at, _)| *at)
     }
 
-    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.heap.len()
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.heap.clear();
-    }
-
-    /// Removes void entries if there are too many. Otherwise they would pile up when leases with long times to live
-    /// are revoked early.
-    pub(crate) fn remove_void_entries(&mut self, leases: &BTreeMap<LeaseId, Lease>) {
-        if self.heap.len() > 2 * leases.len() + VOID_ENTRIES_TOLERATED {
-            self.heap.retain(|Reverse((at, id))| {
-                leases.get(id).is_some_and(|lease| lease.queued_at == Some(*at))
-            });
-        }
+        self.entries.len()
     }
 }
 
-/// Delays sorted times so that at most `per_second` of them fall into any second.
-pub(crate) fn spread(order: &mut [(Duration, LeaseId)], per_second: usize) {
-    for index in per_second..order.len() {
-        let earliest =
-            order.get(index - per_second).map(|(at, _)| at.saturating_add(Duration::from_secs(1)));
-        if let (Some(earliest), Some((at, _))) = (earliest, order.get_mut(index)) {
-            *at = earliest.max(*at);
+/// Result of [`ExpiryQueue::check_first`].
+pub(crate) enum Check {
+    NoneDue,
+    Renewed,
+    Expired(LeaseId),
+}
+
+/// If there are many times, delays them so that at most [`SPREAD_PER_SECOND`] fall into any second.
+pub(crate) fn spread(mut times: Vec<(Duration, LeaseId)>) -> Vec<(Duration, LeaseId)> {
+    if times.len() >= SPREAD_FROM {
+        times.sort_unstable();
+        for index in SPREAD_PER_SECOND..times.len() {
+            let earliest =
+                times[index - SPREAD_PER_SECOND].0.saturating_add(Duration::from_secs(1));
+            times[index].0 = earliest.max(times[index].0);
         }
     }
+    times
+}
+
+/// Returns the leases in the order of their times.
+pub(crate) fn ids_in_order(mut times: Vec<(Duration, LeaseId)>) -> Vec<LeaseId> {
+    times.sort_unstable();
+    times.into_iter().map(|(_, id)| id).collect()
 }

@@ -20,13 +20,14 @@
 //! stored: they are the `lease` field in the newest row of each key, and are attached again at start.
 //!
 //! Invariants
-//! - a key is attached to at most one lease, and only to one that exists;
+//! - a key is attached to at most one lease, and only to one that exists or [is being revoked](SharedLessor);
 //! - a lease is never reported as expired before its time to live has passed since it was granted or last renewed.
 //!   After a promotion, the remaining time of the last checkpoint counts, plus `extend`;
 //! - a lease that any call has found expired stays expired until the next promotion, because its revocation may be under way;
 //! - a checkpoint that was decided before a renewal is cleared before that renewal succeeds, even if it is not applied yet;
 //! - the cost of every operation except [`Lessor::leases`], promotion and the first call after a pause grows at most
-//!   logarithmically with the number of leases.
+//!   logarithmically with the number of leases. A member uses [`SharedLessor`], which does long operations in steps. The first call after
+//!   a pause is the exception: it visits each lease under one lock, which is short beside the pause.
 //!
 //! Upstream: `server/lease/lessor.go` (3.5, 3.6). Differs: renewing does not touch a queue; a renewal always grants
 //! the full time to live, also after checkpoints were
@@ -38,36 +39,33 @@ mod checkpoints;
 mod expiry;
 mod pace;
 mod pause;
+mod shared;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::mem;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use backend::schema::lease as rows;
 use backend::{View, Writer};
+use locks::rule::count_steps;
 use proto::leasepb;
 
 use crate::attachments::Attachments;
 use crate::checkpoints::Checkpoints;
-use crate::expiry::ExpiryQueue;
+use crate::expiry::{Check, ExpiryQueue};
 pub use crate::pace::{Pace, Round};
 pub use crate::pause::TICK;
 use crate::pause::{Pause, PauseDetector};
+pub use crate::shared::SharedLessor;
 
 /// Maximum time to live of a lease, in seconds.
 pub const MAX_TTL: i64 = 9_000_000_000;
 
 /// Maximum number of leases that are revoked together. Their entries share a WAL sync.
 pub const EXPIRED_PER_ROUND: usize = 128;
-
-/// If there are at least this many leases, promotion spreads their expiries.
-const SPREAD_FROM: usize = 1000;
-
-/// Maximum number of leases that expire in one second after a promotion: as in etcd, three quarters of the 1000 that it
-/// revokes in a second.
-const SPREAD_PER_SECOND: usize = 750;
 
 /// Id of a lease. 0 is no lease; negative ids are valid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -184,15 +182,15 @@ pub struct TimeToLive {
     pub remaining: Option<i64>,
 }
 
-/// A lease. Kept small, since a member may have a million.
+/// A lease. Kept small, since a member may have a million. The fields from `expiry` on count only on the primary: a promotion resets them.
 #[derive(Debug, Clone)]
 struct Lease {
     ttl: i64,
     /// Remaining seconds as of the last checkpoint; 0 without a checkpoint.
     remaining_ttl: i64,
-    /// When the lease expires; `None` if this member is not the primary.
+    /// When the lease expires.
     expiry: Option<Duration>,
-    /// When the expiry queue checks the lease next. Other entries of this lease in the queue are void.
+    /// When the expiry queue checks the lease next.
     queued_at: Option<Duration>,
     /// The checkpoint that this primary has proposed and not applied yet.
     proposed: Option<ProposedCheckpoint>,
@@ -260,9 +258,9 @@ pub struct Lessor {
     attachments: Attachments,
     /// The term in which this member is the primary.
     primary_term: Option<u64>,
-    /// Empty unless this member is the primary.
+    /// Empty unless this member is the primary, or is being promoted.
     expiry: ExpiryQueue,
-    /// Empty unless this member is the primary and checkpoints are enabled.
+    /// The same, and empty unless checkpoints are enabled.
     checkpoints: Checkpoints,
     /// The `extend` of the last promotion.
     extend: Duration,
@@ -344,8 +342,7 @@ impl Lessor {
     /// Returns the time to use: the caller may have read its clock before a pause that another thread has reported since.
     fn advance(&mut self, now: Duration) -> Duration {
         if let Some(pause) = self.pauses.observe(now)
-            && self.is_primary()
-            && !self.is_empty()
+            && self.expiry.len() > 0
         {
             self.paused = self.paused.saturating_add(pause.length);
             for lease in self.leases.values_mut() {
@@ -359,19 +356,39 @@ impl Lessor {
     #[must_use]
     pub fn is_expired(&mut self, id: LeaseId, now: Duration) -> bool {
         let now = self.advance(now);
-        self.leases.get(&id).is_some_and(|lease| lease.is_expired(now))
+        self.is_primary() && self.leases.get(&id).is_some_and(|lease| lease.is_expired(now))
     }
 
     /// Returns all ids in order of expiry, or in order of the ids if this member is not the primary. Sorts at each call.
     #[must_use]
     pub fn leases(&self) -> Vec<LeaseId> {
-        let mut order: Vec<_> = self
-            .leases
-            .iter()
-            .map(|(id, lease)| (lease.expiry.unwrap_or(Duration::MAX), *id))
-            .collect();
-        order.sort_unstable();
-        order.into_iter().map(|(_, id)| id).collect()
+        expiry::ids_in_order(self.expiries(Bound::Unbounded, usize::MAX))
+    }
+
+    /// Returns the expiries of up to `count` leases from `start` on, in order of the ids.
+    fn expiries(&self, start: Bound<LeaseId>, count: usize) -> Vec<(Duration, LeaseId)> {
+        self.times(start, count, |lease| self.expiry_of(lease).unwrap_or(Duration::MAX))
+    }
+
+    /// Like [`Lessor::expiries`], with the times that the leases have left for a new primary.
+    fn remaining_times(&self, start: Bound<LeaseId>, count: usize) -> Vec<(Duration, LeaseId)> {
+        self.times(start, count, |lease| seconds(lease.remaining()))
+    }
+
+    fn times(
+        &self,
+        start: Bound<LeaseId>,
+        count: usize,
+        time: impl Fn(&Lease) -> Duration,
+    ) -> Vec<(Duration, LeaseId)> {
+        let leases = self.leases.range((start, Bound::Unbounded)).take(count);
+        let times: Vec<_> = leases.map(|(id, lease)| (time(lease), *id)).collect();
+        count_steps(times.len());
+        times
+    }
+
+    fn expiry_of(&self, lease: &Lease) -> Option<Duration> {
+        if self.is_primary() { lease.expiry } else { None }
     }
 
     /// Returns the granted and the remaining time of a lease.
@@ -379,7 +396,7 @@ impl Lessor {
         let now = self.advance(now);
         let lease = self.leases.get(&id).ok_or(NotFound { id })?;
         let whole = |duration: Duration| i64::try_from(duration.as_secs()).unwrap_or(i64::MAX);
-        let remaining = lease.expiry.map(|expiry| match expiry.checked_sub(now) {
+        let remaining = self.expiry_of(lease).map(|expiry| match expiry.checked_sub(now) {
             Some(left) => whole(left),
             None => -whole(now.saturating_sub(expiry)),
         });
@@ -435,11 +452,17 @@ impl Lessor {
     /// Removes a lease and its row. Returns the keys that were attached to it, sorted. The caller deletes them in
     /// this order, in one revision, within the same entry.
     pub fn revoke(&mut self, id: LeaseId, writer: &mut Writer) -> Result<Vec<Key>, NotFound> {
-        self.leases.remove(&id).ok_or(NotFound { id })?;
+        self.remove(id, writer)?;
+        Ok(self.attachments.take(id, usize::MAX))
+    }
+
+    /// Removes a lease and its row, but not its attachments.
+    fn remove(&mut self, id: LeaseId, writer: &mut Writer) -> Result<(), NotFound> {
+        let lease = self.leases.remove(&id).ok_or(NotFound { id })?;
         rows::delete(writer, id.0);
         self.checkpoints.remove(id);
-        self.expiry.remove_void_entries(&self.leases);
-        Ok(self.attachments.take(id))
+        self.expiry.remove(id, &lease);
+        Ok(())
     }
 
     /// Attaches a key to a lease, and detaches it from its previous one.
@@ -478,8 +501,24 @@ impl Lessor {
     /// Returns up to `limit` expired leases, in order of expiry, which the caller revokes through the log. Each is
     /// reported again after [`Config::retry_after`] as long as it exists. Returns none if this member is not the primary.
     pub fn expired(&mut self, now: Duration, limit: usize) -> Vec<LeaseId> {
+        self.expired_among(usize::MAX, now, limit)
+    }
+
+    /// Like [`Lessor::expired`], but checks at most `count` leases.
+    fn expired_among(&mut self, count: usize, now: Duration, limit: usize) -> Vec<LeaseId> {
         let now = self.advance(now);
-        self.expiry.due(&mut self.leases, now, self.config.retry_after, limit)
+        let mut expired = Vec::new();
+        for _ in 0..count {
+            if expired.len() == limit {
+                break;
+            }
+            match self.expiry.check_first(&mut self.leases, now, self.config.retry_after) {
+                Check::NoneDue => break,
+                Check::Renewed => {}
+                Check::Expired(id) => expired.push(id),
+            }
+        }
+        expired
     }
 
     /// Returns the earliest time at which [`Lessor::expired`] may return a lease: there is no need to call it before.
@@ -491,55 +530,50 @@ impl Lessor {
     /// Makes this member the primary of a term. Every lease now has its remaining time (the full time to live, or that of the
     /// last checkpoint) plus `extend` (the election timeout). If there are many leases, their expiries are spread.
     pub fn promote(&mut self, term: u64, extend: Duration, now: Duration) {
+        self.demote();
+        let remaining = expiry::spread(self.remaining_times(Bound::Unbounded, usize::MAX));
+        self.start_counting(&remaining, extend, now);
+        self.become_primary(term, extend, now);
+    }
+
+    /// A step of a promotion: lets these leases expire after their times, plus `extend`.
+    fn start_counting(&mut self, times: &[(Duration, LeaseId)], extend: Duration, now: Duration) {
+        count_steps(times.len());
         let now = self.advance(now);
-        self.primary_term = Some(term);
         self.extend = extend;
-        self.expiry.clear();
-        self.checkpoints.clear();
-        let mut order: Vec<(Duration, LeaseId)> = self
-            .leases
-            .iter()
-            .map(|(id, lease)| {
-                (now.saturating_add(extend).saturating_add(seconds(lease.remaining())), *id)
-            })
-            .collect();
-        if order.len() >= SPREAD_FROM {
-            order.sort_unstable();
-            expiry::spread(&mut order, SPREAD_PER_SECOND);
+        for &(time, id) in times {
+            let lease = self.leases.get_mut(&id).expect("no lease is revoked during a promotion");
+            *lease = Lease::new(lease.ttl, lease.remaining_ttl);
+            self.expiry.set(id, lease, now.saturating_add(extend).saturating_add(time));
+            self.checkpoints.schedule(self.config.checkpoint_interval, id, lease.remaining(), now);
         }
-        for (expiry, id) in order {
-            if let Some(lease) = self.leases.get_mut(&id) {
-                lease.queued_at = None;
-                lease.was_paused = false;
-                self.expiry.set(id, lease, expiry);
-                self.checkpoints.schedule(
-                    self.config.checkpoint_interval,
-                    id,
-                    lease.remaining(),
-                    now,
-                );
-            }
-        }
+    }
+
+    /// The last step of a promotion.
+    fn become_primary(&mut self, term: u64, extend: Duration, now: Duration) {
+        assert_eq!(self.expiry.len(), self.leases.len(), "each lease has an expiry");
+        self.advance(now);
+        self.extend = extend;
+        self.primary_term = Some(term);
     }
 
     /// Makes this member stop being the primary: its leases do not expire any more.
     pub fn demote(&mut self) {
-        self.primary_term = None;
-        self.expiry.clear();
-        self.checkpoints.clear();
-        for lease in self.leases.values_mut() {
-            lease.expiry = None;
-            lease.proposed = None;
-            lease.queued_at = None;
-        }
+        self.stop_counting();
     }
 
-    /// Returns up to `limit` leases that are due for a checkpoint, with their remaining seconds (upstream: 1000 for
-    /// one entry). After a checkpoint is applied, the next one of that lease is due an interval later.
+    /// Demotes this member, and returns its schedules.
+    fn stop_counting(&mut self) -> (ExpiryQueue, Checkpoints) {
+        self.primary_term = None;
+        (mem::take(&mut self.expiry), mem::take(&mut self.checkpoints))
+    }
+
+    /// Checks up to `limit` leases that are due for a checkpoint, and returns those that need one, with their remaining
+    /// seconds. After a checkpoint is applied, the next one of that lease is due an interval later.
     pub fn due_checkpoints(&mut self, now: Duration, limit: usize) -> Vec<(LeaseId, i64)> {
         let now = self.advance(now);
         let mut due = Vec::new();
-        while due.len() < limit {
+        for _ in 0..limit {
             let Some(id) = self.checkpoints.pop_due(now) else { break };
             let Some(lease) = self.leases.get_mut(&id) else { continue };
             let Some(left) = lease.expiry.and_then(|expiry| expiry.checked_sub(now)) else {

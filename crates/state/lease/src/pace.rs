@@ -75,8 +75,11 @@ impl Pace {
         self.spent_until = self.spent_until.clamp(now.saturating_sub(INTERVAL), now) + cost;
         self.has_backlog = expired.len() >= EXPIRED_PER_ROUND;
         self.due = if self.has_backlog { self.spent_until } else { now + INTERVAL };
-        let keys = |id: &LeaseId| lessor.keys(*id).take(PENDING_KEYS_MAX).count().max(1);
-        let keys = expired.iter().map(keys).sum();
+        // Keys beyond the limit make no difference, and counting them would hold the lessor's lock for long.
+        let mut keys = 0;
+        for id in expired {
+            keys += lessor.keys(*id).take(PENDING_KEYS_MAX.saturating_sub(keys)).count().max(1);
+        }
         self.pending_keys += keys;
         Round { begun: now, keys }
     }

@@ -1,6 +1,7 @@
 use vfs::sim::SimDisk;
 
 use super::*;
+use crate::expiry::SPREAD_PER_SECOND;
 
 const TTL: i64 = 10;
 
@@ -192,19 +193,8 @@ fn lease_revoke_keeps_the_expiry_queue_small() {
         w.grant(id, MAX_TTL, at(0)).unwrap();
         w.revoke(id).unwrap();
     }
-    assert!(w.lessor.expiry.len() < 2000, "{} entries", w.lessor.expiry.len());
+    assert_eq!(w.lessor.expiry.len(), 0);
     assert!(w.lessor.is_empty());
-
-    let mut w = primary();
-    for id in 1..=10_001 {
-        w.grant(id, MAX_TTL, at(0)).unwrap();
-    }
-    w.revoke(1).unwrap();
-    assert_eq!(w.lessor.expiry.len(), 10_001, "one revocation does not rebuild the queue");
-    for id in 2..9_990 {
-        w.revoke(id).unwrap();
-    }
-    assert!(w.lessor.expiry.len() < 2000, "{} entries", w.lessor.expiry.len());
 }
 
 #[test]

@@ -37,7 +37,6 @@ use proto::etcdserverpb::{
 };
 
 use crate::committed::{DecodedRequest, decode_request, is_key_change};
-use crate::machine::lock;
 use crate::op_name::op_name;
 use crate::{
     Answer, Applied, Committed, Effect, Fatal, Machine, Outcome, Payload, RequestError, Response,
@@ -193,7 +192,7 @@ impl Machine {
         if !rights.is_enabled() {
             return Ok(());
         }
-        let leased = |id, from: &[u8]| lock(&self.lessor).first_key_from(LeaseId(id), from);
+        let leased = |id, from: &[u8]| self.lessor.lock().first_key_from(LeaseId(id), from);
         match op {
             Op::Put(request) => rights.check_put(caller, request, &leased),
             Op::DeleteRange(request) => rights.check_delete_range(caller, request),

@@ -59,9 +59,7 @@ pub use committed::{
 };
 pub use fatal::{Fatal, OpenError};
 pub use inspect::{EntrySubject, entry_subject, oldest_version, v2_request};
-pub use machine::{
-    Machine, Options, Received, Replaced, SharedLessor, check_download, check_small_buckets,
-};
+pub use machine::{Machine, Options, Received, Replaced, check_download, check_small_buckets};
 pub use membership::{ConfChangeContext, Downgrade, Member, Membership, PeerChange};
 /// The rows that [`check_download`] returns.
 pub use mvcc::Loader;

@@ -20,8 +20,7 @@ use std::sync::Arc;
 use backend::schema::{self as rows, meta};
 use backend::{View, Writer};
 use bytes::Bytes;
-use lease::{LeaseId, Lessor};
-use locks::{Mutex, MutexGuard};
+use lease::{LeaseId, Lessor, SharedLessor};
 use mvcc::Store;
 use proto::raftpb;
 
@@ -31,12 +30,6 @@ use crate::membership::{Downgrade, Membership, document, recorded};
 use crate::suspension::Suspended;
 use crate::v2::SharedV2;
 use crate::{Fatal, OpenError, Quota, Version};
-
-/// The lessor, shared by the machine (which grants, revokes and attaches leases) and the services that renew and list them.
-///
-/// The lock is held for one call, or by the machine for one entry. The only locks taken while it is held are those
-/// inside the backend's writer and, when a received state is installed, the store's lock.
-pub type SharedLessor = Arc<Mutex<Lessor>>;
 
 /// Settings that stay fixed while a member runs.
 #[derive(Clone, Debug)]
@@ -155,7 +148,7 @@ impl Machine {
             suspended: None,
             backend,
             store: restored.store,
-            lessor: Arc::new(Mutex::new(lessor)),
+            lessor: SharedLessor::new(lessor),
             auth,
             alarms,
             membership,
@@ -235,9 +228,8 @@ impl Machine {
         // Nothing fails from here on.
         let mut database = None;
         let keys = {
-            // Lock the lessor before the lock that all reads take: a service may hold it to list leases, and reads must
-            // not wait for that.
-            let mut leases = lock(&self.lessor);
+            // Lock the lessor before the lock that all reads take, so that reads do not wait for the lessor's lock.
+            let mut leases = self.lessor.lock();
             self.store.replace(keys, || {
                 database = Some(replacement.swap());
                 std::mem::swap(&mut *leases, &mut lessor);
@@ -248,7 +240,7 @@ impl Machine {
         self.alarms = alarms;
         self.membership = membership;
         if let (Some(own), Some(new)) = (&self.v2, v2) {
-            own.lock().store.replace(new);
+            own.replace(new);
         }
         self.membership_index = membership_index;
         self.conf_state = metadata.conf_state;
@@ -274,7 +266,7 @@ impl Machine {
     #[must_use]
     pub fn snapshot(&self) -> raftpb::Snapshot {
         let document = match &self.v2 {
-            Some(v2) => rows::to_go_json(&v2.lock().store).into_bytes(),
+            Some(v2) => v2.to_json().into_bytes(),
             None => document::encode(&self.membership),
         };
         raftpb::Snapshot {
@@ -326,7 +318,7 @@ impl Machine {
     /// Returns the lessor, to renew and list leases, and to find expired ones.
     #[must_use]
     pub fn lessor(&self) -> SharedLessor {
-        Arc::clone(&self.lessor)
+        self.lessor.clone()
     }
 
     /// Returns the members, the cluster version and the downgrade.
@@ -369,11 +361,6 @@ impl Machine {
     pub fn writer(&mut self) -> &mut Writer {
         &mut self.writer
     }
-}
-
-/// Locks the lessor.
-pub(crate) fn lock(lessor: &SharedLessor) -> MutexGuard<'_, Lessor> {
-    lessor.lock()
 }
 
 /// A state received with a raft snapshot, complete and checked, but not yet in use.

@@ -50,7 +50,7 @@ impl Machine {
         let Some(suspended) = self.suspended.take() else { return Ok(()) };
         let Suspended { writer, snapshot, membership, refused_learners } = *suspended;
         if let Some(v2) = &self.v2 {
-            v2.lock().store.replace(document::load(&snapshot.data.unwrap_or_default())?);
+            v2.replace(document::load(&snapshot.data.unwrap_or_default())?);
         }
         (self.writer, self.membership, self.refused_learners) =
             (writer, membership, refused_learners);

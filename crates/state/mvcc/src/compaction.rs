@@ -232,7 +232,7 @@ impl Compaction {
         let Some(previous) = self.previous.filter(|_| is_wanted) else {
             return Phase::Rows { hasher: None };
         };
-        let hasher = KvHasher::of_compaction(&self.shared.content().index, self.revision, previous);
+        let hasher = KvHasher::of_compaction(&self.shared, self.revision, previous);
         Phase::Hash { after: Bound::Unbounded, hasher }
     }
 

@@ -111,9 +111,9 @@ impl KvHasher {
     }
 
     /// Starts the hash of a compaction. Unlike HashKV, that keeps tombstones at its own revision.
-    pub(crate) fn of_compaction(index: &KeyIndex, revision: i64, previous: i64) -> Self {
-        let keeps_any = index.keeps_any(revision, true);
-        Self { keeps_any, ..Self::new(revision, previous, index.keeps_any(revision, false)) }
+    pub(crate) fn of_compaction(shared: &Shared, revision: i64, previous: i64) -> Self {
+        let keeps_any = shared.keeps_any(revision, true);
+        Self { keeps_any, ..Self::new(revision, previous, shared.keeps_any(revision, false)) }
     }
 
     /// Adds a row if it counts. `kept` returns the row of a key that would be kept at the revision of the hash.
@@ -172,7 +172,9 @@ pub(crate) fn hash_kv(shared: &Shared, revision: i64) -> Result<HashKv, Error> {
     }
     let source = shared.source(revision)?;
     let has_compacted = source.compacted > NEVER_COMPACTED;
-    let keeps_any = has_compacted && source.content()?.index.keeps_any(source.at, false);
+    let keeps_any = has_compacted && shared.keeps_any(source.at, false);
+    // Fails if the content was replaced meanwhile.
+    drop(source.content()?);
     let hasher = KvHasher::new(source.at, source.compacted, keeps_any);
     let hashed = hash_rows(&source.view, hasher, |key| {
         Ok(kept_by_hash(&source.content()?.index, key, source.at))

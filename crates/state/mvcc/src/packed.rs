@@ -150,6 +150,7 @@ impl<T: Tallied> PackedMap<T> {
             for leaf in &branch.values[leaf_place..] {
                 for place in place..leaf.values.len() {
                     count::record_visits(1);
+                    locks::rule::count_steps(1);
                     visit(leaf.key(place), &leaf.values[place])?;
                 }
                 place = 0;

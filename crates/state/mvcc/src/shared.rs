@@ -28,6 +28,7 @@ use backend::{
     schema::{Revision, RowKey},
 };
 use locks::atomic::Published;
+use locks::rule::check_io;
 use locks::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use self::count::RecentCounts;
@@ -36,12 +37,9 @@ use crate::{
     allowance::Allowance,
     compaction::ObsoleteRows,
     hash::HashCache,
-    index::{Found, KeyIndex},
+    index::{Found, KEYS_PER_LOCK, KeyIndex},
     range::Retained,
 };
-
-/// Maximum number of keys visited under one lock: about 0.1 ms, which a put may have to wait.
-const KEYS_PER_LOCK: usize = 2048;
 
 /// Compact revision before the first compaction.
 pub(crate) const NEVER_COMPACTED: i64 = -1;
@@ -123,6 +121,18 @@ impl Shared {
 
     pub(crate) fn hashes(&self) -> MutexGuard<'_, HashCache> {
         self.hashes.lock()
+    }
+
+    /// Whether a compaction at `at` would keep any row: see [`KeyIndex::keeps_any`]. The result is meaningless if the content is replaced
+    /// meanwhile.
+    pub(crate) fn keeps_any(&self, at: i64, with_tombstones: bool) -> bool {
+        let mut start = Vec::new();
+        loop {
+            match self.content().index.keeps_any(&start, at, with_tombstones) {
+                ControlFlow::Continue(next) => start = next,
+                ControlFlow::Break(keeps_any) => return keeps_any,
+            }
+        }
     }
 
     /// The lowest revision that registered readers use.
@@ -348,26 +358,18 @@ impl<'s> Source<'s> {
     ) -> Result<i64, Error> {
         let mut count = 0;
         let mut run = Vec::new();
-        // Start of the next run: the last key visited plus a zero byte, which is the next possible key.
         let mut next: Option<Vec<u8>> = None;
         loop {
             let rest = next.as_deref().map_or(range, |next| range.rest_from(next));
-            let mut seen = 0;
             let mut is_sated = false;
-            let mut resume = None;
-            let _ = self.content()?.index.visit(rest, at, &mut |key, found| {
+            let resume = self.content()?.index.visit(rest, at, &mut |key, found| {
                 count += 1;
-                seen += 1;
                 match want(key, found) {
                     Wanted::Yes => run.push(found),
                     Wanted::No => {}
                     Wanted::NoMore => is_sated = true,
                 }
-                if !is_sated && seen < KEYS_PER_LOCK {
-                    return ControlFlow::Continue(());
-                }
-                resume = Some([key, &[0]].concat());
-                ControlFlow::Break(())
+                if is_sated { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             });
             if !run.is_empty() {
                 each(&run)?;
@@ -409,6 +411,7 @@ impl<'s> Rows<'s> {
     }
 
     pub(crate) fn row(&mut self, revision: Revision) -> Result<Value<'s>, StorageError> {
+        check_io();
         let found = self.reader.row(RowKey::put(revision))?;
         found.ok_or_else(|| missing_row(self.view, revision))
     }
@@ -425,6 +428,7 @@ pub(crate) enum Wanted {
 
 /// Reads the row for a revision found in the index.
 pub(crate) fn row(view: &View, revision: Revision) -> Result<Value<'_>, StorageError> {
+    check_io();
     view.row(RowKey::put(revision))?.ok_or_else(|| missing_row(view, revision))
 }
 

@@ -59,7 +59,7 @@ impl Store {
     pub fn replace(&mut self, loaded: Loaded, swap: impl FnOnce()) -> Replaced {
         let Loaded { mut index, attachments: _, current, compacted, is_compaction_unfinished } =
             loaded;
-        {
+        let obsolete = {
             let mut content = self.shared.content_mut();
             self.shared.retained.keep_below(compacted, || self.shared.backend.view());
             swap();
@@ -68,8 +68,9 @@ impl Store {
             self.shared.set_current(current);
             self.shared.set_compacted(compacted);
             self.shared.hashes().clear();
-            *self.shared.obsolete.lock() = Default::default();
-        }
+            std::mem::take(&mut *self.shared.obsolete.lock())
+        };
+        drop(obsolete);
         let compaction = is_compaction_unfinished.then(|| resume(&self.shared));
         Replaced { compaction, _index: index }
     }

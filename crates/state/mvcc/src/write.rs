@@ -83,14 +83,17 @@ impl<'a> WriteTxn<'a> {
             return i64::from(self.delete(key));
         }
         let at = self.revision();
-        let mut keys: Vec<Box<[u8]>> = Vec::new();
-        let _ = self.shared.content().index.visit(range, at, &mut |key, _| {
-            keys.push(key.into());
-            ControlFlow::Continue(())
-        });
         let mut deleted = 0;
-        for key in keys {
-            deleted += i64::from(self.delete(&key));
+        let mut keys: Vec<Box<[u8]>> = Vec::new();
+        let mut next = Some(range.start().to_vec());
+        while let Some(start) = next {
+            next = self.shared.content().index.visit(range.rest_from(&start), at, &mut |key, _| {
+                keys.push(key.into());
+                ControlFlow::Continue(())
+            });
+            for key in keys.drain(..) {
+                deleted += i64::from(self.delete(&key));
+            }
         }
         deleted
     }

@@ -88,7 +88,27 @@ struct RawQueue {
     front: usize,
 }
 
+/// The content of a store at one index. It serializes to the same JSON as the store.
+#[derive(Debug)]
+pub struct Snapshot {
+    root: Node,
+    history: History,
+    index: u64,
+    stats: Stats,
+}
+
 impl Store {
+    /// Returns the current content. The cost does not depend on the number of nodes.
+    #[must_use]
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            root: self.root.clone(),
+            history: self.hub.history.clone(),
+            index: self.index,
+            stats: self.stats.clone(),
+        }
+    }
+
     /// Reads a store from etcd's JSON.
     ///
     /// # Errors
@@ -135,7 +155,8 @@ impl TryFrom<RawNode> for Node {
             None => Content::Value(raw.value),
             Some(children) => {
                 let read = |(name, child): (String, RawNode)| Ok((name, child.try_into()?));
-                Content::Children(children.into_iter().map(read).collect::<Result<_, LoadError>>()?)
+                let children = children.into_iter().map(read).collect::<Result<_, LoadError>>()?;
+                Content::Children(Arc::new(children))
             }
         };
         let expires = match raw.expire_time.as_str() {
@@ -163,9 +184,15 @@ impl From<RawQueue> for History {
 
 impl Serialize for Store {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.snapshot().serialize(serializer)
+    }
+}
+
+impl Serialize for Snapshot {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut fields = serializer.serialize_struct("Store", 5)?;
         fields.serialize_field("Root", &NodeAt { path: "/".to_owned(), node: &self.root })?;
-        fields.serialize_field("WatcherHub", &WatcherHub { event_history: &self.hub.history })?;
+        fields.serialize_field("WatcherHub", &WatcherHub { event_history: &self.history })?;
         fields.serialize_field("CurrentIndex", &self.index)?;
         fields.serialize_field("Stats", &self.stats)?;
         fields.serialize_field("CurrentVersion", &VERSION)?;
@@ -186,6 +213,7 @@ struct NodeAt<'a> {
 
 impl Serialize for NodeAt<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        locks::rule::count_steps(1);
         let Self { path, node } = self;
         let mut fields = serializer.serialize_struct("Node", 6)?;
         fields.serialize_field("Path", path)?;

@@ -37,11 +37,11 @@ mod store;
 mod tree;
 mod watchers;
 
-pub use document::LoadError;
+pub use document::{LoadError, Snapshot};
 pub use error::{Code, Error};
 pub use event::{Action, Event, NodeView};
 pub use stats::Stats;
-pub use store::{Condition, Expiry, Store};
+pub use store::{Condition, Expiry, Found, Store};
 pub use watchers::{Taken, WatchId, WatchRange};
 
 /// Directory of the members and the cluster version.

@@ -50,6 +50,28 @@ impl Condition<'_> {
     }
 }
 
+/// A node as it was when [`Store::look_up`] found it.
+#[derive(Debug)]
+pub struct Found {
+    path: String,
+    node: Node,
+    store_index: u64,
+}
+
+impl Found {
+    /// Returns the result of [`Store::get`].
+    #[must_use]
+    pub fn into_event(self, is_recursive: bool, now: Duration) -> Event {
+        Event {
+            action: Action::Get,
+            node: Some(self.node.view_below(&self.path, is_recursive, now)),
+            prev_node: None,
+            refresh: false,
+            store_index: self.store_index,
+        }
+    }
+}
+
 /// The store. See the [crate's documentation](crate).
 #[derive(Debug)]
 pub struct Store {
@@ -66,9 +88,9 @@ impl Default for Store {
     /// Creates the store of a new member.
     fn default() -> Self {
         let mut root = Node::directory(0);
-        root.content = Content::Children(BTreeMap::from(
+        root.content = Content::Children(Arc::new(BTreeMap::from(
             [CLUSTER, KEYS].map(|path| (path::split(path).1.to_owned(), Node::directory(0))),
-        ));
+        )));
         Self::of(root, History::default(), 0, Stats::default())
     }
 }
@@ -116,16 +138,18 @@ impl Store {
     /// # Errors
     /// If there is no such node.
     pub fn get(&mut self, path: &str, is_recursive: bool, now: Duration) -> Result<Event, Error> {
-        let clean = path::clean(path);
-        let found = self.find(&clean).map(|node| Event {
-            action: Action::Get,
-            node: Some(node.view_below(&clean, is_recursive, now)),
-            prev_node: None,
-            refresh: false,
-            store_index: self.index,
-        });
-        self.stats.count(Kind::Get, &found);
-        found
+        Ok(self.look_up(path)?.into_event(is_recursive, now))
+    }
+
+    /// Does the part of [`Store::get`] that needs the store. Its cost does not depend on the size of a directory.
+    ///
+    /// # Errors
+    /// If there is no such node.
+    pub fn look_up(&mut self, path: &str) -> Result<Found, Error> {
+        let path = path::clean(path);
+        let node = self.find(&path).cloned();
+        self.stats.count(Kind::Get, &node);
+        Ok(Found { path, node: node?, store_index: self.index })
     }
 
     /// Creates a node, and the directories above it if they are missing. With `is_in_order`, the path is that of a directory, and the
@@ -317,10 +341,11 @@ impl Store {
         self.hub.end(id);
     }
 
-    /// Replaces the content by that of another store. The watchers stay, and wait for its next events.
-    pub fn replace(&mut self, mut new: Self) {
+    /// Replaces the content by that of another store. The watchers stay, and wait for its next events. Returns the old content.
+    #[must_use = "drop the old content after releasing the store's lock"]
+    pub fn replace(&mut self, mut new: Self) -> Self {
         new.hub.take_watchers(&mut self.hub);
-        *self = new;
+        std::mem::replace(self, new)
     }
 
     fn error(&self, code: Code, cause: &str) -> Error {

@@ -1,6 +1,9 @@
 //! The tree of nodes. A node does not know its path.
+//!
+//! The clone of a directory shares its children, until one of the two changes them. So a long read takes a clone, and needs no lock.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::event::NodeView;
@@ -18,12 +21,12 @@ pub(crate) struct Node {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Content {
     Value(String),
-    Children(BTreeMap<String, Node>),
+    Children(Arc<BTreeMap<String, Node>>),
 }
 
 impl Node {
     pub(crate) fn directory(index: u64) -> Self {
-        let content = Content::Children(BTreeMap::new());
+        let content = Content::Children(Arc::default());
         Self { created: index, modified: index, expires: None, content }
     }
 
@@ -41,7 +44,7 @@ impl Node {
     pub(crate) fn children_mut(&mut self) -> Option<&mut BTreeMap<String, Node>> {
         match &mut self.content {
             Content::Value(_) => None,
-            Content::Children(children) => Some(children),
+            Content::Children(children) => Some(Arc::make_mut(children)),
         }
     }
 
@@ -78,6 +81,7 @@ impl Node {
     pub(crate) fn view_below(&self, path: &str, is_recursive: bool, now: Duration) -> NodeView {
         let shown = self.children().into_iter().flatten().filter(|(name, _)| !is_hidden(name));
         let view = |(name, child): (&String, &Self)| {
+            locks::rule::count_steps(1);
             let path = path::join(path, name);
             if is_recursive { child.view_below(&path, true, now) } else { child.view(&path, now) }
         };

@@ -130,7 +130,7 @@ impl CommitJob {
         now: &dyn Fn() -> Duration,
     ) -> Result<CommitStats, Error> {
         // The writer no longer adds to this buffer, so holding its lock delays no write.
-        let maps = self.pending.read();
+        let maps = self.pending.read_frozen();
         let mut tx = db.write()?;
         tx.limit_growth(growth_bytes_max);
         for bucket in Bucket::ALL {

@@ -161,4 +161,9 @@ impl PendingWrites {
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Maps> {
         self.maps.read()
     }
+
+    /// Like [`PendingWrites::read`], for any time. The writer must have left this buffer.
+    pub(crate) fn read_frozen(&self) -> RwLockReadGuard<'_, Maps> {
+        self.maps.read_for_long()
+    }
 }

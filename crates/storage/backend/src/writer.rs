@@ -270,7 +270,7 @@ impl Writer {
             for row in (0..watermark.rows).map(|index| buffer.rows.get(index)) {
                 self.push_row(row.key, row.value.clone());
             }
-            let maps = buffer.read();
+            let maps = buffer.read_frozen();
             for bucket in Bucket::ALL {
                 for (key, value) in maps.range(bucket, &[], None, watermark.ops) {
                     self.set(bucket, key.clone(), value.cloned());

@@ -58,7 +58,7 @@ impl DirNode {
     }
 
     fn names(&self) -> MutexGuard<'_, BTreeMap<String, Option<Node>>> {
-        self.names.lock()
+        self.names.lock_for_long()
     }
 
     /// Finds a name, and remembers the file or directory below, so that all handles of it are of one node.
@@ -228,7 +228,7 @@ impl FileNode {
     }
 
     fn state(&self) -> MutexGuard<'_, FileState> {
-        self.state.lock()
+        self.state.lock_for_long()
     }
 
     fn read(&self, state: &FileState, buf: &mut [u8], offset: u64) -> io::Result<usize> {

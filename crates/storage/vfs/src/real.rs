@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use locks::rule::check_io;
 use rustix::fs::{AtFlags, FallocateFlags, FileType, FlockOperation, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 
@@ -188,6 +189,7 @@ impl Dir for RealDir {
     }
 
     fn open(&self, name: &str, mode: OpenMode) -> io::Result<Arc<dyn File>> {
+        check_io();
         check_name(name)?;
         let create = OFlags::RDWR | OFlags::CREATE;
         let fd = match (mode, self.user) {
@@ -235,6 +237,7 @@ impl Dir for RealDir {
     }
 
     fn list(&self) -> io::Result<Vec<Entry>> {
+        check_io();
         if !self.is_readable {
             return Err(Errno::ACCESS.into());
         }
@@ -242,12 +245,14 @@ impl Dir for RealDir {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        check_io();
         check_name(from)?;
         check_name(to)?;
         Ok(rustix::fs::renameat(&self.fd, from, &self.fd, to)?)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
+        check_io();
         check_name(name)?;
         Ok(rustix::fs::unlinkat(&self.fd, name, AtFlags::empty())?)
     }
@@ -258,6 +263,7 @@ impl Dir for RealDir {
     }
 
     fn sync(&self) -> io::Result<()> {
+        check_io();
         let sync = || Ok(rustix::fs::fsync(&self.fd)?);
         match (self.syncs, self.user) {
             (Syncs::Done, User::Member) => sync(),
@@ -384,10 +390,12 @@ impl RealFile {
 
 impl File for RealFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        check_io();
         read_error::confirm(|| self.read_cached(buf, offset), |to, at| self.read_direct(to, at))
     }
 
     fn read_from_disk(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        check_io();
         read_error::confirm(|| self.read_direct(buf, offset), |to, at| self.read_direct(to, at))
     }
 
@@ -408,6 +416,7 @@ impl File for RealFile {
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
+        check_io();
         self.file.write_all_at(data, offset)
     }
 
@@ -437,10 +446,12 @@ impl File for RealFile {
     }
 
     fn set_len(&self, len_bytes: u64) -> io::Result<()> {
+        check_io();
         self.file.set_len(len_bytes)
     }
 
     fn allocate(&self, len_bytes: u64) -> io::Result<()> {
+        check_io();
         // XFS needs free space for the whole range, even for the part that is allocated already.
         let end = self.len_bytes()?;
         if len_bytes <= end {
@@ -458,6 +469,7 @@ impl File for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        check_io();
         match self.syncs {
             Syncs::Done => self.file.sync_data(),
             Syncs::LeftOut => Ok(()),
@@ -465,6 +477,7 @@ impl File for RealFile {
     }
 
     fn sync_all(&self) -> io::Result<()> {
+        check_io();
         match self.syncs {
             Syncs::Done => self.file.sync_all(),
             Syncs::LeftOut => Ok(()),

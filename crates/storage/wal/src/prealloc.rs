@@ -65,7 +65,7 @@ impl Preallocator {
     ///
     /// After an error (a full disk, say) the log stays usable: the next cut tries again.
     pub fn run(&self) -> Result<(), Error> {
-        let mut slot = self.slot.lock();
+        let mut slot = self.slot.lock_for_long();
         if slot.ready.is_some() {
             drop(slot);
             // In place, because another process could take its space between a removal and a new reservation.
@@ -117,7 +117,7 @@ impl Preallocator {
 
     /// Returns the reserved file, and creates it now if there is none.
     pub(crate) fn take(&self) -> Result<Reserved, Error> {
-        let mut slot = self.slot.lock();
+        let mut slot = self.slot.lock_for_long();
         self.next_bytes.store(0, Ordering::Relaxed);
         match slot.ready.take() {
             Some(reserved) => Ok(reserved),
@@ -127,7 +127,11 @@ impl Preallocator {
 
     /// Returns the reserved file, if there is one.
     pub(crate) fn take_ready(&self) -> Option<Reserved> {
-        self.slot.lock().ready.take().inspect(|_| self.next_bytes.store(0, Ordering::Relaxed))
+        self.slot
+            .lock_for_long()
+            .ready
+            .take()
+            .inspect(|_| self.next_bytes.store(0, Ordering::Relaxed))
     }
 
     /// Removes the reserved files of a killed process. The caller holds the lock of the last segment, so no running
@@ -150,12 +154,12 @@ impl Preallocator {
 
     /// Removes the reserved file, because its space is needed for something else. Returns whether there was one.
     pub fn release(&self) -> Result<bool, Error> {
-        self.remove(&mut self.slot.lock())
+        self.remove(&mut self.slot.lock_for_long())
     }
 
     /// Frees `bytes` of the reserved file, or all of it if less than a step would remain. Returns whether there was one.
     pub fn shrink(&self, bytes: u64) -> Result<bool, Error> {
-        let mut slot = self.slot.lock();
+        let mut slot = self.slot.lock_for_long();
         let needed_bytes = bytes.saturating_add(self.step_bytes());
         let Some(next) = slot.ready.as_mut().filter(|next| next.len_bytes >= needed_bytes) else {
             return self.remove(&mut slot);
@@ -168,7 +172,7 @@ impl Preallocator {
 
     /// Takes back up to `bytes` of the space that [`Preallocator::shrink`] has freed. A full volume is no error.
     pub fn regrow(&self, bytes: u64) -> Result<(), Error> {
-        let mut slot = self.slot.lock();
+        let mut slot = self.slot.lock_for_long();
         let Some(next) = slot.ready.as_mut().filter(|next| next.len_bytes < self.segment_bytes)
         else {
             return Ok(());
@@ -195,7 +199,7 @@ impl Preallocator {
 
     /// Removes the reserved file, and reserves no more.
     pub(crate) fn close(&self) -> Result<(), Error> {
-        self.slot.lock().is_closed = true;
+        self.slot.lock_for_long().is_closed = true;
         self.release().map(drop)
     }
 

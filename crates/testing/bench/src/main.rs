@@ -192,6 +192,7 @@ struct RunArguments {
 }
 
 fn main() -> ExitCode {
+    testkit::member::keep_default_threads();
     match testkit::member::show_logs_on_error(|| run(Arguments::parse().command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -528,7 +528,7 @@ impl Solo {
     }
 }
 
-/// Locks the lessor.
-pub(crate) fn lock(lessor: &locks::Mutex<Lessor>) -> MutexGuard<'_, Lessor> {
-    lessor.lock()
+/// Locks the lessor. The checks keep the lock while they read rows.
+pub(crate) fn lock(lessor: &lease::SharedLessor) -> MutexGuard<'_, Lessor> {
+    lessor.lock_for_long()
 }

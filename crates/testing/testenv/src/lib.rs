@@ -44,7 +44,7 @@ pub use count::count;
 pub use port::{Reservation, reserve_address, reserve_address_on};
 pub use prerequisite::{etcd_artifact_or_skip, is_root, notice, root_or_skip, skip};
 #[cfg(target_os = "linux")]
-pub use process::{Process, Spawner, show_logs_on_error};
+pub use process::{Process, Spawner, keep_default_threads, show_logs_on_error};
 pub use reference::check_reference_page;
 #[cfg(target_os = "linux")]
 pub use socket::{accept, connect, connect_unix};

@@ -9,6 +9,7 @@
 //! error. A binary gets the same behaviour from [`show_logs_on_error`].
 
 mod log;
+mod threads;
 
 use std::fs::File;
 use std::io::{self, PipeReader};
@@ -23,6 +24,7 @@ use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal
 
 use self::log::Log;
 pub use self::log::show_logs_on_error;
+pub use self::threads::keep_default_threads;
 use crate::{CommandExt as _, TIMEOUT, lock, poll};
 
 /// Part of the line that a member logs when it is ready. etcd's own tests wait for it too.
@@ -87,6 +89,7 @@ impl Process {
                 command.env_remove(variable);
             }
         }
+        threads::choose(&mut command);
         let log = Log::follow(reader, file)?;
         // This drops the command and so our writing ends of the pipe: the log ends when the child exits.
         let child = spawner.spawn(command);

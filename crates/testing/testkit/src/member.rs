@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use testenv::{Process, Reservation};
 // For binaries that start members.
-pub use testenv::show_logs_on_error;
+pub use testenv::{keep_default_threads, show_logs_on_error};
 
 use crate::process;
 

@@ -25,6 +25,23 @@ impl Access {
         self.rights().check_admin(Identity::caller(identity.as_ref()))
     }
 
+    /// Repeats a request that was refused as outdated only because users or roles changed while it ran. Such a request had no effect. It is
+    /// for the requests that a member makes on behalf of a client, which cannot repeat them itself. A token that was outdated before the
+    /// request began stays refused.
+    pub(crate) async fn through_changes<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        is_outdated: impl Fn(&E) -> bool,
+        request: impl Fn() -> F,
+    ) -> Result<T, E> {
+        loop {
+            let revision = self.rights().revision();
+            match request().await {
+                Err(error) if is_outdated(&error) && self.rights().revision() != revision => {}
+                result => return result,
+            }
+        }
+    }
+
     /// Runs `read` after a permission check, and fails if users or roles have changed since then. So the caller gets nothing
     /// that it may no longer read. A token from before the last change of users or roles is refused too.
     pub(crate) async fn read<T>(

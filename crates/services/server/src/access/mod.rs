@@ -257,17 +257,22 @@ impl Access {
         credentials: &Credentials,
     ) -> Result<Option<Authenticated>, auth::Error> {
         let has_token = credentials.given().is_some_and(|given| given.token.is_some());
-        let found = self.identify(credentials).await?;
-        let Some(Identity { user, revision }) = found.filter(|_| has_token) else {
-            return Ok(None);
-        };
-        let rights = self.rights();
-        // If the password may have changed since the check, every request has to check the token.
-        if rights.revision() != revision {
-            return Ok(None);
+        loop {
+            let before = self.rights().revision();
+            let found = self.identify(credentials).await?;
+            let Some(Identity { user, revision }) = found.filter(|_| has_token) else {
+                return Ok(None);
+            };
+            let rights = self.rights();
+            if rights.revision() == revision {
+                let password_hash = password_hash_of(&rights, &user);
+                return Ok(Some(Authenticated { user, password_hash }));
+            }
+            // The password may have changed since the token was issued, so every request has to check the token.
+            if rights.revision() == before {
+                return Ok(None);
+            }
         }
-        let password_hash = password_hash_of(&rights, &user);
-        Ok(Some(Authenticated { user, password_hash }))
     }
 
     /// The identity for requests that the member itself proposes: root; `None` while authentication is off.

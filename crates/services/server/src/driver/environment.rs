@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use super::activity::Activities;
 use super::response_memory::ResponseMemory;
 use super::wal_space;
+use super::watching::Mail;
 use crate::access::{Access, Passwords};
 use crate::config::Config;
 use crate::observe::apply_log::{self, ApplyLog};
@@ -56,7 +57,7 @@ pub(crate) struct MemberEnvironment {
     /// The thread that allocates and frees the space of WAL segments.
     pub(crate) wal_space: Sender<wal_space::Job>,
     /// The watch stage, whose streams have to know when users lose permissions.
-    pub(crate) watch: Sender<Work>,
+    pub(crate) watch: Sender<Mail>,
     /// The v2 store, whose watchers have to look for events; `None` from 3.6 on.
     pub(crate) v2: Option<Arc<V2State>>,
     pub(crate) response_memory: ResponseMemory,
@@ -139,7 +140,7 @@ impl MemberEnvironment {
                     let revision = self.access.revision_in_force();
                     self.access.apply(LogIndex(entry.index), effect, after);
                     if self.access.revision_in_force() != revision {
-                        self.watch.send_all([Work::PermissionsChanged]);
+                        self.watch.send_all([Mail::Work(Work::PermissionsChanged)]);
                     }
                 }
                 Effect::ClusterVersion { old, new } => self.apply_log.cluster_version(*old, *new),
@@ -428,7 +429,7 @@ impl Environment for MemberEnvironment {
             archive.installed();
         }
         self.access.tell_switch(self.callback_state.had_auth);
-        self.watch.send_all([Work::PermissionsChanged]);
+        self.watch.send_all([Mail::Work(Work::PermissionsChanged)]);
         self.share_compaction(machine.reader().compact_revision());
         self.peers.replace(machine.membership());
         self.notify_v2_watchers();

@@ -1,11 +1,18 @@
-//! Thread of the watch stage, and the watch streams that take their messages from it.
+//! The thread of the watch stage.
 //!
-//! [`WatchStage`] is a plain value behind a lock. Its thread passes events to it, lets it catch up lagging watchers and send
-//! progress, and wakes the streams that have messages. The streams' tasks then take their messages.
+//! ```text
+//!   apply stage ── events ──┐
+//!                           ├──► mailbox ──► watch thread (hub) ──► a queue for each stream ──► its task
+//!   streams ──── requests ──┘
+//! ```
 //!
-//! The apply stage sends events through a mailbox, and sends none while there are no streams. If the watch thread is idle and there are only
+//! A turn of the [`WatchStage`] reads from disk, and takes as long as its events and watchers need. So client threads never touch the stage.
+//! A stream sends its client's requests through the mailbox, and takes its messages from its own queue. A slow turn delays watches, and
+//! no other request. If history cannot be read, the thread ends with that error, and the member stops.
+//!
+//! The apply stage sends no events while there are no streams. If the watch thread is idle and there are only
 //! a few events and watchers, apply saves the wake-up: it runs the turn itself, and may poll the streams
-//! ([`inbound::connection::respond_directly`]). That is the only case in which apply can block on the watch stage's lock.
+//! ([`inbound::connection::respond_directly`]). The stage has a lock for that, which apply never waits for.
 //!
 //! Memory. If the mailbox is full (`Limits::watch_mailbox_bytes`), the apply stage skips events, and watchers read them from
 //! history. The `watch` pool is divided as follows. No stream ever waits for it.
@@ -15,68 +22,118 @@
 //! | 1/2 | events of unsent messages | the hub evicts the oldest, see [`mvcc::watch`] |
 //! | 3/8 | chunks that wait in connections | streams send small chunks |
 //! | 1/8 | small chunks, one for each stream | the pool counts as exhausted, so connections drop stalled streams |
-//!
-//! Lock order: the stage is locked for one batch, one round of catching up, or one poll. Wakers are called
-//! after the lock is released. A `Mutex` is not fair, so waiting threads pass a turnstile: see [`Watching::lock_fairly`].
+
+mod stream;
 
 use std::collections::{HashMap, VecDeque};
+use std::fmt;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{self, Arc};
 use std::task::Waker;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use locks::Mutex;
 use locks::atomic::Listeners;
 use memory::Reservation;
-use mvcc::watch::{Hub, Limits, Message, StreamId, WatchSpec};
+use mvcc::watch::{Limits, Queue, Stats, StreamId, WatchSpec};
 use mvcc::{EventBatch, StorageError};
-use proto::etcdserverpb::WatchCreateRequest;
 use stages::watch::{WatchStage, Work};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::observe::traffic::StreamClient;
 use crate::pipeline::mailbox::{Receiver, Sender, Wait};
 use crate::state::Server;
+pub(crate) use stream::{CHUNK_BYTES, OpenStream, RangeCounts, SMALL_CHUNK_BYTES};
 
 /// Rows of history that are read before new events get their turn: about two milliseconds of work.
 const CATCH_UP_ROWS: usize = 4096;
 
-/// Maximum number of messages that a stream takes at once.
-const POLL_MESSAGES: usize = 64;
+/// Maximum number of clients' requests in the mailbox. Streams stop reading further ones.
+const REQUESTS_MAX: usize = 256;
 
 /// Maximum number of changes that the apply stage passes on itself.
 const DIRECT_BATCHES_MAX: usize = 4;
 
-/// Maximum number of events that the last turn queued for watchers, so that the apply stage runs the next turn. If there are
-/// more after all, they delay other requests once: 10,000 events by about a millisecond.
-const DIRECT_EVENTS_MAX: u64 = 16;
-
-/// Size of the chunks in which a stream passes its responses to its connection. The same as in tonic.
-pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
-
-/// Size of chunks while their share of the pool is used up. With a limit of 512 MiB, the rest of the pool holds 1,024 of them.
-pub(crate) const SMALL_CHUNK_BYTES: usize = 4 * 1024;
+/// Maximum number of events in these changes, and of those that the last turn queued for watchers. If there are more watchers after
+/// all, they delay other requests once: 10,000 by about a millisecond.
+const DIRECT_EVENTS_MAX: usize = 16;
 
 /// The pool follows the hub's memory in steps of this size, so that small events do not take the pool's lock.
 const RESERVATION_STEP_BYTES: usize = 64 * 1024;
 
-/// The watch stage, shared by its thread, the apply stage and the streams.
+/// An item in the mailbox of the watch thread.
+#[derive(Debug)]
+pub(crate) enum Mail {
+    Work(Work),
+    /// The permit is one of [`REQUESTS_MAX`]. Requests without one are limited by the number of streams.
+    Request {
+        stream: StreamKey,
+        request: Request,
+        permit: Option<OwnedSemaphorePermit>,
+    },
+    Query(Query),
+    /// Another thread could not read history.
+    Failure(StorageError),
+}
+
+/// Names a stream in the mailbox. Unlike a [`StreamId`], the stream knows it before the hub has opened it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct StreamKey(u64);
+
+/// A change of one stream. [`Request::Open`] is the first, and [`Request::Close`] the last.
+#[derive(Debug)]
+pub(crate) enum Request {
+    Open {
+        queue: Arc<Queue>,
+        client: StreamClient,
+        progress_every: Duration,
+    },
+    Create(WatchSpec),
+    Refuse(String),
+    Cancel(i64),
+    Progress,
+    /// See [`mvcc::watch::Taken::NeedsResume`].
+    Resume,
+    Close,
+}
+
+/// Reads the state on the watch thread.
+pub(crate) struct Query(Box<dyn FnOnce(&State) + Send>);
+
+impl fmt::Debug for Query {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Query")
+    }
+}
+
+/// See the module's documentation.
 #[derive(Debug)]
 pub(crate) struct Watching {
     server: Arc<Server>,
     /// Start of the stage's time.
     epoch: Instant,
-    inbox: Sender<Work>,
+    inbox: Sender<Mail>,
+    /// See [`REQUESTS_MAX`].
+    requests: Arc<Semaphore>,
     /// The open streams. While there is none, the apply stage sends no events.
     streams: Listeners,
-    /// Memory of the events in the mailbox and in the running turn. This and the next two guard no other data, so they are relaxed.
+    /// Memory of the events in the mailbox and in the running turn. This and the next four guard no other data, so they are relaxed.
     mailbox_bytes: AtomicUsize,
     /// The last revision whose events were skipped since the stage's thread looked; 0 if there is none.
     skipped: AtomicI64,
-    /// The size of [`State::events`], for streams that do not hold the lock.
+    /// Number of messages in the queues of all streams.
+    pending_messages: Arc<AtomicUsize>,
+    /// Memory of the events in all messages.
+    hub_bytes: Arc<AtomicUsize>,
+    /// The size of `events`.
     events_bytes: AtomicUsize,
-    /// Held by the thread that is next to lock `state`.
-    turnstile: Mutex<()>,
-    state: Mutex<State>,
+    /// Stands for the hub's memory in the pool. Locked to replace it.
+    events: Mutex<Option<Reservation>>,
+    /// The hub's counters after its last turn. Locked to copy them.
+    stats: Mutex<Stats>,
+    /// Locked for a turn, by the watch thread or the apply stage. It is poisoned if one of them has panicked.
+    state: sync::Mutex<State>,
 }
 
 #[derive(Debug)]
@@ -84,38 +141,35 @@ struct State {
     stage: WatchStage,
     /// Number of events that the last turn queued for watchers.
     last_events: u64,
-    /// Stands for the hub's memory in the pool.
-    events: Option<Reservation>,
-    /// Why another thread could not read history. The stage's thread ends with it.
-    failure: Option<StorageError>,
-    /// Wakers of the streams that wait for a message.
-    wakers: HashMap<StreamId, Waker>,
-    clients: HashMap<StreamId, StreamClient>,
+    streams: HashMap<StreamKey, (StreamId, StreamClient)>,
+}
+
+impl State {
+    /// Returns the range of each watcher of a stream.
+    fn ranges(&self, stream: StreamKey) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.streams.get(&stream).into_iter().flat_map(|(id, _)| self.stage.hub.ranges(*id))
+    }
 }
 
 impl Watching {
-    pub(crate) fn new(server: &Arc<Server>, epoch: Instant, inbox: Sender<Work>) -> Self {
+    pub(crate) fn new(server: &Arc<Server>, epoch: Instant, inbox: Sender<Mail>) -> Self {
         let revision = server.storage.store.current_revision();
         let mut stage = WatchStage::new(revision, Limits::default(), CATCH_UP_ROWS);
         stage.hub.set_memory_limit(server.memory.watch.capacity() / 2);
-        let state = State {
-            stage,
-            last_events: 0,
-            events: None,
-            failure: None,
-            wakers: HashMap::new(),
-            clients: HashMap::new(),
-        };
         Self {
             server: Arc::clone(server),
             epoch,
             inbox,
+            requests: Arc::new(Semaphore::new(REQUESTS_MAX)),
             streams: Listeners::default(),
             mailbox_bytes: AtomicUsize::new(0),
             skipped: AtomicI64::new(0),
+            pending_messages: Arc::default(),
+            hub_bytes: stage.hub.memory_counter(),
             events_bytes: AtomicUsize::new(0),
-            turnstile: Mutex::new(()),
-            state: Mutex::new(state),
+            events: Mutex::default(),
+            stats: Mutex::default(),
+            state: sync::Mutex::new(State { stage, last_events: 0, streams: HashMap::new() }),
         }
     }
 
@@ -125,17 +179,19 @@ impl Watching {
         if self.streams.is_empty() {
             return;
         }
-        if events.len() <= DIRECT_BATCHES_MAX
+        if is_few(&events)
             && self.inbox.is_receiver_idle()
-            && let Ok(state) = self.state.try_lock()
-            && state.last_events <= DIRECT_EVENTS_MAX
+            && let Ok(mut state) = self.state.try_lock()
+            && state.last_events <= DIRECT_EVENTS_MAX as u64
             && !state.stage.hub.needs_catch_up()
         {
-            let result = self.turn(state, events.into_iter().map(Work::Events));
-            let mut state = self.lock();
-            state.failure = state.failure.take().or(result.err());
-            if state.failure.is_some() || state.stage.hub.needs_catch_up() {
-                self.inbox.send_all([Work::Look]);
+            let result = self.turn(&mut state, events.into_iter().map(Work::Events));
+            let needs_catch_up = state.stage.hub.needs_catch_up();
+            self.release(state);
+            match result {
+                Err(error) => self.inbox.send_all([Mail::Failure(error)]),
+                Ok(_) if needs_catch_up => self.send(Work::Look),
+                Ok(_) => {}
             }
             return;
         }
@@ -157,357 +213,163 @@ impl Watching {
         let skip_from = batches.iter().position(is_too_much);
         batches.truncate(skip_from.unwrap_or(usize::MAX));
         self.mailbox_bytes.fetch_add(added, Ordering::Relaxed);
-        self.inbox.send_all(batches.into_iter().map(Work::Events));
+        self.inbox.send_all(batches.into_iter().map(Work::Events).map(Mail::Work));
         if skip_from.is_some() && self.skipped.swap(last, Ordering::Relaxed) == 0 {
-            self.inbox.send_all([Work::Look]);
-        }
-    }
-
-    /// Updates the reservation that stands for the hub's memory.
-    fn reserve_events(&self, state: &mut State) {
-        let bytes =
-            state.stage.hub.memory_bytes() / RESERVATION_STEP_BYTES * RESERVATION_STEP_BYTES;
-        if bytes != state.events.as_ref().map_or(0, Reservation::bytes) {
-            // Release the old one first, so that the pool never counts both.
-            state.events = None;
-            state.events = Some(self.server.memory.watch.force(bytes));
-            self.events_bytes.store(bytes, Ordering::Relaxed);
+            self.send(Work::Look);
         }
     }
 
     /// Reports that the content of the store was replaced, so all watchers have to catch up.
     pub(crate) fn reloaded(&self, revision: i64) {
-        self.inbox.send_all([Work::Reloaded(revision)]);
+        self.send(Work::Reloaded(revision));
     }
 
     /// Ends the stage.
     pub(crate) fn stop(&self) {
-        self.inbox.send_all([Work::Stop]);
+        self.send(Work::Stop);
     }
 
-    /// Locks the stage. Ignores poisoning: [`Self::run`] checks for it, and stops the member.
-    fn lock(&self) -> MutexGuard<'_, State> {
-        if let Ok(state) = self.state.try_lock() {
-            return state;
-        }
-        self.lock_fairly()
-    }
-
-    /// Like [`Self::lock`], but does not overtake a thread that already waits. The stage's thread must use this between rounds
-    /// of catching up. Otherwise it relocks before a woken stream can run, and starves all requests on that stream's worker thread.
-    fn lock_fairly(&self) -> MutexGuard<'_, State> {
-        let _next = self.turnstile.lock().unwrap_or_else(PoisonError::into_inner);
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn send(&self, work: Work) {
+        self.inbox.send_all([Mail::Work(work)]);
     }
 
     /// Returns statistics of the hub, and the number of messages that wait for their streams.
-    pub(crate) fn stats(&self) -> (mvcc::watch::Stats, usize) {
-        let state = self.lock();
-        (state.stage.hub.stats(), state.stage.hub.pending_messages())
+    pub(crate) fn stats(&self) -> (Stats, usize) {
+        (*self.stats.lock(), self.pending_messages.load(Ordering::Relaxed))
     }
 
-    /// Returns the open streams.
-    pub(crate) fn clients(&self) -> HashMap<StreamId, StreamClient> {
-        self.lock().clients.clone()
+    /// Returns the open streams, or none if the stage has ended. Blocks.
+    pub(crate) fn clients(&self) -> Vec<(StreamKey, StreamClient)> {
+        let clients = self.query(|state| {
+            state.streams.iter().map(|(key, (_, client))| (*key, client.clone())).collect()
+        });
+        clients.blocking_recv().unwrap_or_default()
     }
 
-    /// Visits the first key of each watcher of a stream, and returns their number.
-    pub(crate) fn visit_keys(&self, stream: StreamId, mut visit: impl FnMut(&[u8])) -> u64 {
-        self.lock().stage.hub.ranges(stream).fold(0, |count, (key, _)| {
-            visit(key);
-            count + 1
-        })
+    /// Returns the first key of each watcher of a stream, or none if the stream has ended. Blocks.
+    pub(crate) fn keys(&self, stream: StreamKey) -> Vec<Vec<u8>> {
+        let keys =
+            self.query(move |state| state.ranges(stream).map(|(key, _)| key.to_vec()).collect());
+        keys.blocking_recv().unwrap_or_default()
+    }
+
+    /// Runs `read` on the watch thread, after all earlier requests. The receiver fails if the stage has ended.
+    fn query<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&State) -> T + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (sender, receiver) = oneshot::channel();
+        // Sending fails only if the caller no longer waits.
+        let query = Query(Box::new(move |state| drop(sender.send(read(state)))));
+        self.inbox.send_all([Mail::Query(query)]);
+        receiver
     }
 
     /// Runs the stage until it is told to stop.
-    pub(crate) fn run(&self, inbox: &Receiver<Work>) -> Result<(), StorageError> {
-        let mut batch = VecDeque::new();
-        loop {
-            let deadline = self.lock().stage.deadline(self.epoch.elapsed());
-            let deadline = deadline.map(|due| self.epoch + due);
-            if inbox.take(&mut batch, deadline) == Wait::Closed {
-                return Ok(());
+    pub(crate) fn run(&self, inbox: &Receiver<Mail>) -> Result<(), StorageError> {
+        let (mut batch, mut work, mut requests) = (VecDeque::new(), Vec::new(), Vec::new());
+        let mut deadline = None;
+        while inbox.take(&mut batch, deadline) != Wait::Closed {
+            let (mut bytes, mut queries) = (0, Vec::new());
+            for mail in batch.drain(..) {
+                match mail {
+                    Mail::Work(next) => {
+                        if let Work::Events(events) = &next {
+                            bytes += events.memory_bytes();
+                        }
+                        work.push(next);
+                    }
+                    Mail::Request { stream, request, permit } => {
+                        requests.push((stream, request, permit))
+                    }
+                    Mail::Query(query) => queries.push(query),
+                    Mail::Failure(error) => return Err(error),
+                }
             }
-            let mut state = self.lock_fairly();
-            assert!(!self.state.is_poisoned(), "another thread panicked in the watch stage");
-            if let Some(failure) = state.failure.take() {
-                return Err(failure);
+            let mut state = self.state.lock().expect("the apply stage has not panicked in a turn");
+            work.push(Work::Skipped(self.skipped.swap(0, Ordering::Relaxed)));
+            // Events first, so that a watcher gets those that happened before its cancellation.
+            if self.turn(&mut state, work.drain(..))?.is_break() {
+                break;
             }
-            let bytes = batch.iter().map(|work| match work {
-                Work::Events(events) => events.memory_bytes(),
-                Work::Reloaded(_)
-                | Work::Skipped(_)
-                | Work::PermissionsChanged
-                | Work::Look
-                | Work::Stop => 0,
-            });
-            let bytes = bytes.sum();
-            let skipped = Work::Skipped(self.skipped.swap(0, Ordering::Relaxed));
-            if self.turn(state, batch.drain(..).chain([skipped]))?.is_break() {
-                return Ok(());
+            for (stream, request, _permit) in requests.drain(..) {
+                self.carry_out(&mut state, stream, request);
             }
+            for Query(read) in queries {
+                read(&state);
+            }
+            deadline = state.stage.deadline(self.epoch.elapsed()).map(|due| self.epoch + due);
+            self.release(state);
             self.mailbox_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
+        Ok(())
     }
 
-    /// Runs a turn of the stage, and wakes the streams that have messages.
     fn turn(
         &self,
-        mut state: MutexGuard<'_, State>,
-        gathered: impl Iterator<Item = Work>,
+        state: &mut State,
+        work: impl Iterator<Item = Work>,
     ) -> Result<ControlFlow<()>, StorageError> {
         let before = state.stage.hub.stats().events;
-        let flow = state.stage.turn(gathered, &self.server.storage.store, self.epoch.elapsed())?;
+        let flow = state.stage.turn(work, &self.server.storage.store, self.epoch.elapsed())?;
         state.last_events = state.stage.hub.stats().events - before;
-        self.reserve_events(&mut state);
-        let woken = state.take_woken();
-        drop(state);
-        for waker in woken {
-            waker.wake();
-        }
         Ok(flow)
     }
 
-    /// Opens a watch stream.
-    pub(crate) fn open(self: &Arc<Self>, client: StreamClient) -> OpenStream {
-        let interval = self.server.config.watch_progress_interval;
-        // Up to a tenth more, different for each stream, so that they do not all send progress at the same time.
-        let jitter = interval.mul_f64(0.1 * spread(self.server.pipeline.ids.next()));
-        let mut state = self.lock();
-        self.streams.add();
-        let revision = self.server.storage.store.current_revision();
-        let id = state.stage.open_stream(revision, self.epoch.elapsed(), interval + jitter);
-        state.clients.insert(id, client);
-        drop(state);
-        self.inbox.send_all([Work::Look]);
-        OpenStream { watching: Arc::clone(self), id }
-    }
-}
-
-/// Maps an id to a number in 0..1 (Fibonacci hashing).
-fn spread(id: u64) -> f64 {
-    (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40) as f64 / f64::from(1 << 24)
-}
-
-impl State {
-    /// Takes the wakers of the streams that have messages.
-    fn take_woken(&mut self) -> Vec<Waker> {
-        let mut ready = Vec::new();
-        self.stage.hub.take_ready(&mut ready);
-        ready.append(&mut self.stage.closed);
-        ready.iter().filter_map(|id| self.wakers.remove(id)).collect()
-    }
-}
-
-/// The watch stream of a client. Closed when dropped.
-#[derive(Debug)]
-pub(crate) struct OpenStream {
-    watching: Arc<Watching>,
-    id: StreamId,
-}
-
-impl OpenStream {
-    /// Carries out a request of the client on the hub, and wakes the streams that have messages.
-    fn with_hub(&self, act: impl FnOnce(&mut Hub, StreamId, i64)) {
-        let revision = self.watching.server.storage.store.current_revision();
-        let mut state = self.watching.lock();
-        act(&mut state.stage.hub, self.id, revision);
-        let needs_catch_up = state.stage.hub.needs_catch_up();
-        let woken = state.take_woken();
-        drop(state);
-        for waker in woken {
-            waker.wake();
-        }
-        if needs_catch_up {
-            self.watching.inbox.send_all([Work::Look]);
-        }
-    }
-
-    /// Creates a watcher, for which the permissions of this revision were checked ([`Access::revision_in_force`]). Returns
-    /// false if they have changed since: then check again.
-    ///
-    /// [`Access::revision_in_force`]: crate::access::Access::revision_in_force
-    pub(crate) fn create(&self, request: &WatchCreateRequest, checked_revision: u64) -> bool {
-        let access = &self.watching.server.access;
-        let mut is_checked = false;
-        self.with_hub(|hub, id, revision| {
-            // The lock is held: a stream that checks its watchers after a later change will find this one.
-            is_checked = access.revision_in_force() == checked_revision;
-            if !is_checked {
-                return;
+    fn carry_out(&self, state: &mut State, stream: StreamKey, request: Request) {
+        let State { stage, streams, .. } = state;
+        let revision = || self.server.storage.store.current_revision();
+        let id = || streams.get(&stream).expect("a stream is opened before its other requests").0;
+        match request {
+            Request::Open { queue, client, progress_every } => {
+                self.streams.add();
+                let id = stage.open_stream(queue, revision(), self.epoch.elapsed(), progress_every);
+                streams.insert(stream, (id, client));
             }
-            match WatchSpec::new(request) {
-                Ok(spec) => hub.create(id, &spec, revision),
-                Err(refusal) => hub.refuse(id, refusal, revision),
+            Request::Create(spec) => stage.hub.create(id(), &spec, revision()),
+            Request::Refuse(reason) => stage.hub.refuse(id(), reason, revision()),
+            Request::Cancel(watch_id) => stage.hub.cancel(id(), watch_id, revision()),
+            Request::Progress => stage.hub.request_progress(id(), revision()),
+            Request::Resume => stage.hub.resume(id()),
+            Request::Close => {
+                stage.close_stream(id());
+                streams.remove(&stream);
+                self.streams.remove();
             }
-        });
-        is_checked
-    }
-
-    /// Counts the watchers whose range passes this check, and those whose range does not.
-    pub(crate) fn check_ranges(&self, may_read: impl Fn(&[u8], &[u8]) -> bool) -> (usize, usize) {
-        let state = self.watching.lock();
-        let ranges = state.stage.hub.ranges(self.id);
-        ranges.fold((0, 0), |(passed, refused), (key, range_end)| {
-            if may_read(key, range_end) { (passed + 1, refused) } else { (passed, refused + 1) }
-        })
-    }
-
-    /// Refuses to create a watcher. The client gets the reason.
-    pub(crate) fn refuse(&self, reason: String) {
-        self.with_hub(|hub, id, revision| hub.refuse(id, reason, revision));
-    }
-
-    pub(crate) fn cancel(&self, watch_id: i64) {
-        self.with_hub(|hub, id, revision| hub.cancel(id, watch_id, revision));
-    }
-
-    pub(crate) fn request_progress(&self) {
-        self.with_hub(Hub::request_progress);
-    }
-
-    /// Whether to read the client's next request. False while the queue is full, because answers to requests are always queued.
-    pub(crate) fn has_room(&self) -> bool {
-        self.watching.lock().stage.hub.has_room(self.id)
-    }
-
-    /// Returns the size of the stream's next chunk.
-    pub(crate) fn chunk_bytes(&self) -> usize {
-        let pool = &self.watching.server.memory.watch;
-        let chunks = pool.used().saturating_sub(self.watching.events_bytes.load(Ordering::Relaxed));
-        if chunks + CHUNK_BYTES <= pool.capacity() / 8 * 3 {
-            CHUNK_BYTES
-        } else {
-            SMALL_CHUNK_BYTES
         }
     }
 
-    /// Ends the stage, and so the member, because history cannot be read.
-    pub(crate) fn fail_stage(&self, error: StorageError) {
-        self.watching.lock().failure.get_or_insert(error);
-        self.watching.inbox.send_all([Work::Look]);
-    }
-
-    /// Takes the queued messages, up to [`POLL_MESSAGES`]. If there are none, the waker is called when one arrives. Returns false if
-    /// the stage has closed the stream.
-    pub(crate) fn poll(&self, into: &mut VecDeque<Message>, waker: &Waker) -> bool {
-        let mut state = self.watching.lock();
-        if !state.stage.hub.is_open(self.id) {
-            return false;
-        }
-        let needed_catch_up = state.stage.hub.needs_catch_up();
-        while into.len() < POLL_MESSAGES {
-            let Some(message) = state.stage.hub.poll(self.id) else { break };
-            into.push_back(message);
-        }
-        if into.is_empty() {
-            state.wakers.insert(self.id, waker.clone());
-        }
-        self.watching.reserve_events(&mut state);
-        let wakes_catch_up = !needed_catch_up && state.stage.hub.needs_catch_up();
+    /// Publishes the hub's counters, unlocks the stage, and wakes the streams that have messages.
+    fn release(&self, mut state: sync::MutexGuard<'_, State>) {
+        *self.stats.lock() = state.stage.hub.stats();
+        let wakers = state.stage.hub.take_wakers();
         drop(state);
-        if wakes_catch_up {
-            // There is room again for events that did not fit into the queue.
-            self.watching.inbox.send_all([Work::Look]);
+        self.reserve_events();
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Updates the reservation that stands for the hub's memory.
+    fn reserve_events(&self) {
+        let needed_bytes = || {
+            self.hub_bytes.load(Ordering::Relaxed) / RESERVATION_STEP_BYTES * RESERVATION_STEP_BYTES
+        };
+        if needed_bytes() == self.events_bytes.load(Ordering::Relaxed) {
+            return;
         }
-        true
+        let mut events = self.events.lock();
+        let bytes = needed_bytes();
+        // Release the old one first, so that the pool never counts both.
+        *events = None;
+        *events = Some(self.server.memory.watch.force(bytes));
+        self.events_bytes.store(bytes, Ordering::Relaxed);
     }
 }
 
-impl Drop for OpenStream {
-    fn drop(&mut self) {
-        let mut state = self.watching.lock();
-        state.stage.close_stream(self.id);
-        state.wakers.remove(&self.id);
-        state.clients.remove(&self.id);
-        self.watching.reserve_events(&mut state);
-        self.watching.streams.remove();
-    }
+/// Whether the apply stage may pass on these changes itself. Writes and linearizable reads wait meanwhile.
+fn is_few(batches: &[Arc<EventBatch>]) -> bool {
+    batches.len() <= DIRECT_BATCHES_MAX
+        && batches.iter().map(|batch| batch.events.len()).sum::<usize>() <= DIRECT_EVENTS_MAX
 }
 
 #[cfg(test)]
-mod tests {
-    use std::task::Poll;
-    use std::time::Duration;
-
-    use mvcc::watch::Body;
-    use proto::etcdserverpb::PutRequest;
-    use rpc::etcdserverpb::kv_client::KvClient;
-
-    use super::*;
-    use crate::member::unconnected;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn watch_mailbox_is_bounded_and_skipped_events_come_from_history() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut config = unconnected::config(dir.path());
-        config.memory_limit = memory::LIMIT_MIN_BYTES;
-        let (member, routes, watching) = unconnected::start_with_watch_stage(config).await;
-        let mut kv = KvClient::new(routes);
-        let put =
-            PutRequest { key: "k".into(), value: vec![7; 500_000].into(), ..Default::default() };
-        let stream = watching.open(StreamClient::default());
-        assert!(stream.create(&WatchCreateRequest { key: "k".into(), ..Default::default() }, 0));
-
-        // The stage cannot run while it is locked. Writes must not notice that.
-        tokio::task::block_in_place(|| {
-            let _stalled = watching.lock();
-            for _ in 0..10 {
-                tokio::runtime::Handle::current().block_on(kv.put(put.clone())).unwrap();
-            }
-            let bytes_max = watching.server.memory.limits.watch_mailbox_bytes;
-            assert!((1..=bytes_max).contains(&watching.mailbox_bytes.load(Ordering::Relaxed)));
-        });
-
-        let mut events = 0;
-        while events < 10 {
-            let mut messages = VecDeque::new();
-            let polled = std::future::poll_fn(|context| {
-                stream.poll(&mut messages, context.waker());
-                if messages.is_empty() { Poll::Pending } else { Poll::Ready(()) }
-            });
-            tokio::time::timeout(Duration::from_secs(60), polled).await.expect("all events arrive");
-            for message in messages {
-                if let Body::Events(found) = message.body {
-                    events += found.len();
-                }
-            }
-        }
-        assert_eq!(events, 10);
-        member.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn waiting_stream_gets_the_lock_before_the_next_round() {
-        let dir = tempfile::tempdir().unwrap();
-        let config = unconnected::config(dir.path());
-        let (member, _routes, watching) = unconnected::start_with_watch_stage(config).await;
-        // Not the member's own stage, whose thread could be the one that waits.
-        let watching =
-            Arc::new(Watching::new(&watching.server, watching.epoch, watching.inbox.clone()));
-
-        std::thread::scope(|scope| {
-            let round = watching.lock_fairly();
-            let opening = scope.spawn(|| watching.open(StreamClient::default()));
-            let deadline = Instant::now() + Duration::from_secs(60);
-            while watching.turnstile.try_lock().is_ok() {
-                assert!(Instant::now() < deadline, "the stream waits for the lock");
-                std::thread::yield_now();
-            }
-            drop(round);
-            let streams = watching.lock_fairly().stage.streams();
-            assert_eq!(streams, 1);
-            opening.join().unwrap();
-        });
-        member.stop().await;
-    }
-
-    #[test]
-    fn progress_jitter_of_consecutive_streams_covers_its_range() {
-        let shares: Vec<f64> = (1000..1100).map(spread).collect();
-        assert!(shares.iter().all(|share| (0.0..1.0).contains(share)));
-        for tenth in (0..10).map(|tenth| f64::from(tenth) / 10.0) {
-            assert!(shares.iter().any(|share| (tenth..tenth + 0.1).contains(share)), "{tenth}");
-        }
-    }
-}
+mod tests;

@@ -183,7 +183,7 @@ impl Workers {
         stage: &Mutex<Option<S>>,
         turn: impl FnOnce(&mut S) -> Result<bool, E>,
     ) -> bool {
-        let mut stage = stage.lock();
+        let mut stage = stage.lock_for_long();
         let has_ended = stage.as_mut().and_then(|stage| self.failures.catch(name, || turn(stage)));
         if has_ended != Some(false) {
             *stage = None;
@@ -194,9 +194,9 @@ impl Workers {
     /// Stops the workers and ends the stages. The log is closed even if the last commit has failed, because the next start begins with it.
     fn finish(&self) {
         self.scheduler.stop();
-        *self.node.lock() = None;
-        *self.apply.lock() = None;
-        if let Some(log) = self.log.lock().take() {
+        *self.node.lock_for_long() = None;
+        *self.apply.lock_for_long() = None;
+        if let Some(log) = self.log.lock_for_long().take() {
             self.failures.catch("wal", || log.close());
         }
     }

@@ -7,6 +7,7 @@
 //! starts again. It never waits while it holds a lane, and it holds none while its response is sent. A read stops when its call ends.
 
 use std::cell::RefCell;
+use std::num::NonZero;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -16,10 +17,13 @@ use tonic::Status;
 
 use super::status;
 
-/// For each lane: the number of reads that run in it at once, and the time after which a read leaves it. More reads at once would
-/// take CPU time from short requests, and would not finish sooner.
+/// For each lane: the number of reads that run in it at once on two cores, and the time after which a read leaves it. More reads at once
+/// would take CPU time from short requests, and would not finish sooner.
 const LANES: [(usize, Duration); 3] =
     [(2, Duration::from_millis(5)), (1, Duration::from_millis(100)), (2, Duration::MAX)];
+
+/// The lanes grow with the cores up to this number. Each running read has a thread, and [`FREE_BYTES`] outside the memory limit.
+const CORES_MAX: usize = 16;
 
 /// A read of this size needs no reservation, so that it does not wait behind larger ones.
 const FREE_BYTES: usize = 256 * 1024;
@@ -34,8 +38,13 @@ pub(super) struct LargeReads {
 
 impl LargeReads {
     pub(super) fn new(budget: &Budget) -> Self {
+        Self::with_cores(budget, std::thread::available_parallelism().map_or(1, NonZero::get))
+    }
+
+    fn with_cores(budget: &Budget, cores: usize) -> Self {
+        let cores = cores.clamp(2, CORES_MAX);
         Self {
-            lanes: LANES.map(|(reads, _)| Arc::new(Semaphore::new(reads))),
+            lanes: LANES.map(|(reads, _)| Arc::new(Semaphore::new(reads * cores / 2))),
             pool: budget.responses.clone(),
             bytes_max: budget.limits.reservation_bytes,
         }
@@ -141,9 +150,19 @@ mod tests {
 
     const MIB: usize = 1024 * 1024;
 
+    #[test]
+    fn lanes_grow_with_the_cores() {
+        let lanes = |cores| {
+            LargeReads::with_cores(&Budget::new(0), cores)
+                .lanes
+                .map(|lane| lane.available_permits())
+        };
+        assert_eq!([1, 2, 5, 64].map(lanes), [[2, 1, 2], [2, 1, 2], [5, 2, 5], [16, 8, 16]]);
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn short_read_overtakes_endless_ones_which_stop_with_their_calls() {
-        let reads = LargeReads::new(&Budget::new(0));
+        let reads = LargeReads::with_cores(&Budget::new(0), 2);
         let started = Arc::new(AtomicUsize::new(0));
         let mut calls = tokio::task::JoinSet::new();
         for _ in 0..12 {

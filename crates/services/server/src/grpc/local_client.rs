@@ -4,7 +4,10 @@
 //! client's own call. So a user without permission for a key cannot lock it either, and only ordinary keys and leases are
 //! replicated.
 //!
-//! Upstream: `server/etcdserver/api/v3client` (3.5).
+//! An inner call is refused if users or roles change while it runs. The client cannot repeat that one step, and may have left. So
+//! [`Caller`] repeats it.
+//!
+//! Upstream: `server/etcdserver/api/v3client` (3.5). Differs: etcd does not repeat such a call.
 
 use std::sync::{Arc, Weak};
 
@@ -23,7 +26,7 @@ use rpc::etcdserverpb::kv_client::KvClient;
 use rpc::etcdserverpb::lease_client::LeaseClient;
 use rpc::etcdserverpb::watch_client::WatchClient;
 use tonic::metadata::MetadataMap;
-use tonic::{Code, Extensions, Request, Status, Streaming};
+use tonic::{Code, Extensions, Request, Response, Status, Streaming};
 
 use super::call::{Call, HAS_LEADER, OnBehalfOf};
 use super::services::Services;
@@ -99,20 +102,27 @@ impl Caller {
         KvClient::new(self.services.clone()).max_decoding_message_size(usize::MAX)
     }
 
+    /// Makes a call with one response. See the module's documentation.
+    async fn unary<T, F: Future<Output = Result<Response<T>, Status>>>(
+        &self,
+        call: impl Fn() -> F,
+    ) -> Result<T, Status> {
+        let is_outdated = |error: &Status| error.message() == Error::AuthOldRevision.message();
+        let answer = self.server().access.through_changes(is_outdated, call).await;
+        answer.map(Response::into_inner).map_err(as_client_error)
+    }
+
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Status> {
-        let answer = self.kv().range(self.request(request)).await;
-        answer.map(tonic::Response::into_inner).map_err(as_client_error)
+        self.unary(|| async { self.kv().range(self.request(request.clone())).await }).await
     }
 
     pub(super) async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let answer = self.kv().txn(self.request(request)).await;
-        answer.map(tonic::Response::into_inner).map_err(as_client_error)
+        self.unary(|| async { self.kv().txn(self.request(request.clone())).await }).await
     }
 
     pub(super) async fn delete(&self, key: Bytes) -> Result<DeleteRangeResponse, Status> {
         let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-        let answer = self.kv().delete_range(self.request(request)).await;
-        answer.map(tonic::Response::into_inner).map_err(as_client_error)
+        self.unary(|| async { self.kv().delete_range(self.request(request.clone())).await }).await
     }
 
     pub(super) async fn watch(
@@ -123,30 +133,37 @@ impl Caller {
         let mut client =
             WatchClient::new(self.services.clone()).max_decoding_message_size(usize::MAX);
         let answers = client.watch(self.request(tokio_stream::once(create))).await;
-        answers.map(tonic::Response::into_inner).map_err(as_client_error)
+        answers.map(Response::into_inner).map_err(as_client_error)
     }
 
     /// Returns the lease of a session: the given one, which is renewed once, or a new one if `given` is 0.
     pub(super) async fn lease(&self, given: i64) -> Result<i64, Status> {
-        let mut client = LeaseClient::new(self.services.clone());
         if given == 0 {
             let request = LeaseGrantRequest { ttl: LEASE_TTL_SECONDS, id: 0 };
-            let granted = client.lease_grant(self.request(request)).await;
-            return granted.map(|granted| granted.into_inner().id).map_err(as_client_error);
+            let grant = || async { self.leases().lease_grant(self.request(request)).await };
+            return Ok(self.unary(grant).await?.id);
         }
-        // Do not wait for the renewal: if the lease does not exist, the put that uses it fails.
-        let mut renewal = self.request(tokio_stream::once(LeaseKeepAliveRequest { id: given }));
+        let mut caller = self.clone();
         // In etcd a task of the session sends the renewal, so it does not belong to the call's trace.
-        if let Some(outer) = renewal.extensions_mut().get_mut::<OnBehalfOf>() {
-            outer.credentials.span = None;
-        }
+        caller.client.credentials.span = None;
+        // Do not wait for the renewal: if the lease does not exist, the put that uses it fails.
         tokio::spawn(async move {
-            match client.lease_keep_alive(renewal).await {
-                Ok(mut answers) => drop(answers.get_mut().message().await),
-                Err(error) => tracing::debug!(error = error.message(), "cannot renew the lease"),
+            if let Err(error) = caller.unary(|| caller.renew(given)).await {
+                tracing::debug!(error = error.message(), "cannot renew the lease");
             }
         });
         Ok(given)
+    }
+
+    async fn renew(&self, id: i64) -> Result<Response<()>, Status> {
+        let renewal = self.request(tokio_stream::once(LeaseKeepAliveRequest { id }));
+        let mut answers = self.leases().lease_keep_alive(renewal).await?;
+        answers.get_mut().message().await?;
+        Ok(answers.map(drop))
+    }
+
+    fn leases(&self) -> LeaseClient<Services> {
+        LeaseClient::new(self.services.clone())
     }
 
     /// Reads the oldest key under a prefix.

@@ -19,7 +19,7 @@ use std::collections::{HashMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -40,7 +40,7 @@ use super::leader_guard::LeaderGuard;
 use super::stall_guard::StallGuard;
 use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
-use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES};
+use crate::driver::watching::{CHUNK_BYTES, OpenStream, RangeCounts, SMALL_CHUNK_BYTES};
 use crate::observe::audit::{Class, Record, Verdict};
 use crate::observe::traces;
 use crate::observe::traffic::{self, StreamClient};
@@ -70,7 +70,7 @@ pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::bo
         common_name: connection.client_name().cloned(),
         remote: connection.remote,
     };
-    let stream = Arc::new(call.services().watching().open(client.clone()));
+    let stream = Arc::new(OpenStream::new(call.services().watching()));
     let (end, ended) = oneshot::channel();
     let user = Arc::clone(&client.user);
     let credentials = call.lasting_credentials();
@@ -83,6 +83,7 @@ pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::bo
         server: Arc::clone(server),
         user,
         checked_revision: server.access.revision_in_force(),
+        check: None,
         stream,
         fragment_bytes: server.message_bytes_max(),
         messages: VecDeque::new(),
@@ -103,6 +104,7 @@ async fn read_requests(
     end: oneshot::Sender<Status>,
 ) {
     let stream = &reader.stream;
+    stream.start(reader.caller.client.clone()).await;
     loop {
         while !stream.has_room() {
             tokio::time::sleep(ROOM_PAUSE).await;
@@ -112,9 +114,9 @@ async fn read_requests(
                 Some(RequestUnion::CreateRequest(create)) => reader.create(&create).await,
                 Some(RequestUnion::CancelRequest(cancel)) => {
                     tracing::debug!(watch_id = cancel.watch_id, "cancelling a watch");
-                    stream.cancel(cancel.watch_id);
+                    stream.cancel(cancel.watch_id).await;
                 }
-                Some(RequestUnion::ProgressRequest(_)) => stream.request_progress(),
+                Some(RequestUnion::ProgressRequest(_)) => stream.request_progress().await,
                 // As in etcd, an empty request is ignored.
                 None => {}
             },
@@ -158,13 +160,15 @@ impl Reader {
         );
         loop {
             match checked {
-                Ok(revision) if self.stream.create(create, revision) => {
-                    return self.caller.record(create, None);
+                Ok(revision) => {
+                    if self.stream.create(create, revision).await {
+                        return self.caller.record(create, None);
+                    }
+                    checked = self.caller.check(create).await;
                 }
-                Ok(_) => checked = self.caller.check(create).await,
                 Err(refused) => {
                     self.caller.record(create, Some(refused));
-                    return self.stream.refuse(reason(refused));
+                    return self.stream.refuse(reason(refused)).await;
                 }
             }
         }
@@ -276,6 +280,11 @@ impl Caller {
 
     /// Checks the permission for a new watcher. Returns the revision of the permissions, for [`OpenStream::create`].
     async fn check(&self, create: &WatchCreateRequest) -> Result<u64, auth::Error> {
+        let is_outdated = |error: &auth::Error| *error == auth::Error::AuthOldRevision;
+        self.server.access.through_changes(is_outdated, || self.check_once(create)).await
+    }
+
+    async fn check_once(&self, create: &WatchCreateRequest) -> Result<u64, auth::Error> {
         let server = &self.server;
         let revision = server.access.revision_in_force();
         // A malformed request is refused later, with an error of its own.
@@ -314,6 +323,8 @@ struct Responses {
     user: Arc<OnceLock<Arc<str>>>,
     /// Revision of the permissions at the last check of all watchers.
     checked_revision: u64,
+    /// The result of that check, while the watch thread has not sent it.
+    check: Option<oneshot::Receiver<RangeCounts>>,
     fragment_bytes: usize,
     messages: VecDeque<Message>,
     output: Output,
@@ -354,20 +365,39 @@ impl Responses {
 
     /// Returns the status that ends the stream if its user may no longer read the range of a watcher. See the module's
     /// documentation.
-    fn check_permissions(&mut self) -> Option<Status> {
+    fn poll_permissions(&mut self, context: &mut Context<'_>) -> Poll<Option<Status>> {
+        loop {
+            if let Some(check) = &mut self.check {
+                let counts = ready!(Pin::new(check).poll(context));
+                self.check = None;
+                let status = match counts {
+                    Ok(RangeCounts { refused: 0, .. }) => continue,
+                    Ok(RangeCounts { passed: 0, .. }) => {
+                        status::of_auth(auth::Error::PermissionDenied)
+                    }
+                    Ok(_) => Status::unavailable(SOME_DENIED),
+                    Err(_) => Error::Stopped.into(),
+                };
+                let user = self.user.get().map(|user| &**user);
+                tracing::info!(user, reason = status.message(), "ending a watch stream");
+                return Poll::Ready(Some(status));
+            }
+            if !self.must_check() {
+                return Poll::Ready(None);
+            }
+            self.begin_check();
+        }
+    }
+
+    fn begin_check(&mut self) {
         self.checked_revision = self.server.access.revision_in_force();
-        let user = self.user.get()?;
+        let Some(user) = self.user.get().cloned() else { return };
         let rights = self.server.access.rights();
-        // The identity was proved when the watchers were created. Only the permissions count now.
-        let caller = auth::Caller { user, revision: rights.revision() };
-        let may_read = |key: &[u8], end: &[u8]| rights.check_read(caller, key, end).is_ok();
-        let status = match self.stream.check_ranges(may_read) {
-            (_, 0) => return None,
-            (0, _) => status::of_auth(auth::Error::PermissionDenied),
-            _ => Status::unavailable(SOME_DENIED),
-        };
-        tracing::info!(user = &**user, reason = status.message(), "ending a watch stream");
-        Some(status)
+        self.check = Some(self.stream.check_ranges(move |key, end| {
+            // The identity was proved when the watchers were created. Only the permissions count now.
+            let caller = auth::Caller { user: &user, revision: rights.revision() };
+            rights.check_read(caller, key, end).is_ok()
+        }));
     }
 
     /// Returns the status that ends the stream, if it must end.
@@ -394,10 +424,10 @@ impl Responses {
     /// Encodes messages until the output fills a chunk. Returns the status that ends the stream, if it must end.
     fn fill_output(&mut self, context: &mut Context<'_>) -> Option<Status> {
         while self.output.len_bytes() < CHUNK_BYTES {
-            if self.must_check()
-                && let Some(status) = self.check_permissions()
-            {
-                return Some(status);
+            match self.poll_permissions(context) {
+                Poll::Ready(None) => {}
+                Poll::Ready(Some(status)) => return Some(status),
+                Poll::Pending => return self.end(context),
             }
             if let Some(message) = self.messages.pop_front() {
                 if let Some(spans) = &self.spans {

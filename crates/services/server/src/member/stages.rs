@@ -23,7 +23,7 @@ use crate::driver::apply::Recipients;
 use crate::driver::environment::{CallbackState, MemberEnvironment};
 use crate::driver::node_loop::{INBOX_CAPACITY, NodeDriver};
 use crate::driver::response_memory::ResponseMemory;
-use crate::driver::watching::Watching;
+use crate::driver::watching::{Mail, Watching};
 use crate::driver::{Failure, Failures, committer, wal_reader, wal_space};
 use crate::observe::apply_log::ApplyLog;
 use crate::observe::audit::Audit;
@@ -334,7 +334,7 @@ fn new_environment(
     server: &Arc<Server>,
     epoch: Instant,
     wal_space: Sender<wal_space::Job>,
-    watch: Sender<stages::watch::Work>,
+    watch: Sender<Mail>,
     archive: Option<Tap>,
 ) -> MemberEnvironment {
     let LocalMember { cluster_id, member_id, version } = server.local;

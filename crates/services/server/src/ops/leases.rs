@@ -149,12 +149,12 @@ pub(crate) async fn revoke_expired(
 
 /// Returns the keys of a lease before its revocation, for an audit record whose result is unknown. Without an audit log there are none.
 pub(crate) fn keys_for_audit(leases: &Leases, audit: &Audit, id: LeaseId) -> Vec<lease::Key> {
-    if audit.is_on() { leases.lessor().keys(id).cloned().collect() } else { Vec::new() }
+    if audit.is_on() { leases.shared.keys(id) } else { Vec::new() }
 }
 
 /// Returns the IDs of the leases that this member knows.
 pub(crate) fn list(server: &Server) -> Vec<LeaseId> {
-    server.leases.lessor().leases()
+    server.leases.shared.leases()
 }
 
 /// Renews a lease on this member or through the leader. Returns its TTL in seconds, or `None` if the lease does not exist.
@@ -325,6 +325,8 @@ pub(crate) fn time_to_live_as_leader(
     request: LeaseTimeToLiveRequest,
 ) -> LeaseLookup<LeaseTimeToLiveResponse> {
     let id = LeaseId(request.id);
+    // Before the lookup, so that a revocation that has detached some of the keys meanwhile is noticed.
+    let keys = if request.keys { server.leases.shared.keys(id) } else { Vec::new() };
     let mut lessor = server.leases.lessor();
     // A new leader may not have applied the grant yet, so it cannot say that the lease does not exist.
     if !lessor.is_primary() {
@@ -334,11 +336,8 @@ pub(crate) fn time_to_live_as_leader(
         return LeaseLookup::NotFound;
     };
     let Some(ttl) = times.remaining else { return LeaseLookup::NotPrimary };
-    let keys = if request.keys {
-        lessor.keys(id).map(|key| bytes::Bytes::copy_from_slice(key)).collect()
-    } else {
-        Vec::new()
-    };
+    drop(lessor);
+    let keys = keys.into_iter().map(bytes::Bytes::from_owner).collect();
     let granted_ttl = times.granted;
     LeaseLookup::Found(LeaseTimeToLiveResponse { header: None, id: id.0, ttl, granted_ttl, keys })
 }

@@ -50,9 +50,12 @@ fn traffic(server: &Server, watching: &Watching, grouping: &Grouping, limit: usi
     let (mut tables, time, is_sampled) = server.traffic.read(now);
     let watchers = |watchers| Activity { watchers, ..Activity::default() };
     for (stream, client) in watching.clients() {
-        let count = watching.visit_keys(stream, |key| tables.add_key(key, &watchers(1)));
-        if count > 0 {
-            tables.add_client(client.client().to_string(), &watchers(count));
+        let keys = watching.keys(stream);
+        for key in &keys {
+            tables.add_key(key, &watchers(1));
+        }
+        if !keys.is_empty() {
+            tables.add_client(client.client().to_string(), &watchers(keys.len() as u64));
         }
     }
     let mut grouped: HashMap<&[u8], Activity> = HashMap::new();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use lease::{LeaseId, Lessor};
+use lease::{LeaseId, Lessor, SharedLessor};
 use locks::MutexGuard;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -19,7 +19,8 @@ const SLOW_RENEWAL: Duration = Duration::from_millis(500);
 /// The lessor, which the apply stage changes too, and its clock.
 #[derive(Debug, Clone)]
 pub(crate) struct Leases {
-    lessor: machine::SharedLessor,
+    /// For work on many leases or keys.
+    pub(crate) shared: SharedLessor,
     /// Start of the time that leases count.
     epoch: Instant,
     /// See [`PIPELINED_MAX`].
@@ -33,9 +34,9 @@ pub(crate) struct Leases {
 }
 
 impl Leases {
-    pub(crate) fn new(lessor: machine::SharedLessor, epoch: Instant) -> Self {
+    pub(crate) fn new(shared: SharedLessor, epoch: Instant) -> Self {
         Self {
-            lessor,
+            shared,
             epoch,
             pipelined: Arc::new(Semaphore::new(PIPELINED_MAX)),
             unbatched: Arc::new(Semaphore::new(UNBATCHED_MAX)),
@@ -61,9 +62,9 @@ impl Leases {
         }
     }
 
-    /// Locks the lessor.
+    /// Locks the lessor, for a call that concerns one lease or key.
     pub(crate) fn lessor(&self) -> MutexGuard<'_, Lessor> {
-        self.lessor.lock()
+        self.shared.lock()
     }
 }
 

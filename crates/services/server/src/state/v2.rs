@@ -14,7 +14,7 @@ use locks::{Mutex, MutexGuard};
 use machine::SharedV2;
 use machine::v2::V2;
 use tokio::sync::{Notify, watch};
-use v2store::WatchId;
+use v2store::{Event, WatchId};
 
 /// The v2 store of a member that emulates etcd 3.5.
 #[derive(Debug)]
@@ -41,6 +41,11 @@ impl V2State {
     /// Locks the store. Do not hold the lock while waiting: the apply stage needs it.
     pub(crate) fn lock(&self) -> MutexGuard<'_, V2> {
         self.store.lock()
+    }
+
+    /// See [`SharedV2::get`].
+    pub(crate) fn get(&self, path: &str, is_recursive: bool) -> Result<Event, v2store::Error> {
+        self.store.get(path, is_recursive, now())
     }
 
     /// Reports a change, and wakes the watchers for which the store has events. The caller must not have the store locked.

@@ -129,7 +129,7 @@ impl Voters {
 async fn begin_round(server: &Server, expiry: &mut Expiry) -> Round {
     let checkpointing = Arc::clone(&server.leases.checkpointing).lock_owned().await;
     let leader = leader(server);
-    let mut round = expiry.begin_round(&leader, &mut server.leases.lessor(), server.leases.now());
+    let mut round = expiry.begin_round(&leader, &server.leases.shared, server.leases.now());
     let (term, checkpoints) = (round.term, mem::take(&mut round.due.checkpoints));
     if !checkpoints.is_empty() {
         // In a separate task, because revocations must not wait for it.

@@ -1,6 +1,6 @@
 //! Applies requests for keys and leases.
 
-use lease::{GrantError, LeaseId, Lessor};
+use lease::{GrantError, LeaseId, SharedLessor};
 use mvcc::{Changes, Meter};
 use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{
@@ -10,7 +10,6 @@ use proto::etcdserverpb::{
 };
 
 use super::Entry;
-use crate::machine::lock;
 use crate::quota::{LEASE_COST_BYTES, put_cost, request_cost, txn_cost};
 use crate::{
     Answer, Applied, Effect, Fatal, Machine, Outcome, RequestError, Response, Restriction, Version,
@@ -25,15 +24,13 @@ impl Machine {
     ) -> Result<Outcome, Fatal> {
         let cost = put_cost(request);
         let has_room = self.has_room(cost);
-        let mut lessor = lock(&self.lessor);
-        let has_lease = |id| lessor.contains(LeaseId(id));
+        let has_lease = |id| self.lessor.lock().contains(LeaseId(id));
         let result = self.store.put_metered(&mut self.writer, request, &has_lease, meter);
         let (response, changes) = match reply_or_stop(result)? {
             Ok(done) => done,
             Err(refused) => return Ok(Err(refused)),
         };
-        let revision = record_changes(&mut lessor, changes, applied);
-        drop(lessor);
+        let revision = record_changes(&self.lessor, changes, applied);
         let answer = Answer { revision, response: Response::Put(response) };
         Ok(self.unless_over_quota(has_room, answer, applied))
     }
@@ -50,7 +47,7 @@ impl Machine {
                 Ok(done) => done,
                 Err(refused) => return Ok(Err(refused)),
             };
-        let revision = record_changes(&mut lock(&self.lessor), changes, applied);
+        let revision = record_changes(&self.lessor, changes, applied);
         Ok(Ok(Answer { revision, response: Response::DeleteRange(response) }))
     }
 
@@ -62,15 +59,13 @@ impl Machine {
     ) -> Result<Outcome, Fatal> {
         let cost = txn_cost(request);
         let has_room = self.has_room(cost);
-        let mut lessor = lock(&self.lessor);
-        let has_lease = |id| lessor.contains(LeaseId(id));
+        let has_lease = |id| self.lessor.lock().contains(LeaseId(id));
         let result = self.store.txn_metered(&mut self.writer, request, &has_lease, meter);
         let (response, changes) = match reply_or_stop(result)? {
             Ok(done) => done,
             Err(refused) => return Ok(Err(refused)),
         };
-        let revision = record_changes(&mut lessor, changes, applied);
-        drop(lessor);
+        let revision = record_changes(&self.lessor, changes, applied);
         let answer = Answer { revision, response: Response::Txn(response) };
         Ok(self.unless_over_quota(has_room, answer, applied))
     }
@@ -97,7 +92,7 @@ impl Machine {
     ) -> Outcome {
         let has_room = self.has_room(LEASE_COST_BYTES);
         let granted =
-            lock(&self.lessor).grant(LeaseId(request.id), request.ttl, entry.now, &mut self.writer);
+            self.lessor.lock().grant(LeaseId(request.id), request.ttl, entry.now, &mut self.writer);
         let ttl = granted.map_err(|error| match error {
             GrantError::NoId => RequestError::LeaseNotFound,
             GrantError::TtlTooLarge { .. } => RequestError::LeaseTtlTooLarge,
@@ -114,15 +109,16 @@ impl Machine {
         request: &LeaseRevokeRequest,
         applied: &mut Applied,
     ) -> Outcome {
-        let mut lessor = lock(&self.lessor);
-        let keys = lessor
+        let keys = self
+            .lessor
             .revoke(LeaseId(request.id), &mut self.writer)
             .map_err(|lease::NotFound { .. }| RequestError::LeaseNotFound)?;
         let mut txn = self.store.begin(&mut self.writer);
         for key in &keys {
             txn.delete_range(mvcc::KeyRange::Single(key));
         }
-        let revision = record_changes(&mut lessor, txn.finish(), applied);
+        let Changes { revision, batch } = txn.finish();
+        applied.events = batch;
         Ok(Answer { revision, response: Response::LeaseRevoke(keys) })
     }
 
@@ -133,15 +129,14 @@ impl Machine {
     ) -> Outcome {
         let persist = self.options.persists_checkpoints
             || self.membership.version().is_some_and(Version::persists_checkpoints);
-        let mut lessor = lock(&self.lessor);
         for checkpoint in &request.checkpoints {
             let id = LeaseId(checkpoint.id);
             // Upstream stops at the first unknown lease and ignores the rest of the list.
-            lessor
+            self.lessor
+                .lock()
                 .checkpoint(id, checkpoint.remaining_ttl, persist, entry.now, &mut self.writer)
                 .map_err(|lease::NotFound { .. }| RequestError::LeaseNotFound)?;
         }
-        drop(lessor);
         Ok(self.answer(Response::Done))
     }
 
@@ -195,19 +190,8 @@ fn reply_or_stop<T>(result: Result<T, mvcc::Error>) -> Result<Result<T, RequestE
 }
 
 /// Passes on the events, updates the leases of the changed keys, and returns the revision.
-fn record_changes(lessor: &mut Lessor, changes: Changes, applied: &mut Applied) -> i64 {
-    // Without leases, no key is attached to one.
-    if !lessor.is_empty() {
-        for change in changes.lease_changes() {
-            if change.lease == 0 {
-                lessor.detach(&change.key);
-            } else {
-                // A put with an unknown lease was refused before. But `ignore_lease` may keep a key on a lease that no
-                // longer exists.
-                let _ = lessor.attach(LeaseId(change.lease), &change.key);
-            }
-        }
-    }
+fn record_changes(lessor: &SharedLessor, changes: Changes, applied: &mut Applied) -> i64 {
+    lessor.update_keys(changes.lease_changes().map(|change| (change.key, LeaseId(change.lease))));
     let Changes { revision, batch } = changes;
     applied.events = batch;
     revision

@@ -23,6 +23,9 @@ use crate::{
 
 pub(crate) use self::history::{Found, KeptRow};
 
+/// Maximum number of keys visited under one lock: about 0.1 ms, which a put may have to wait.
+pub(crate) const KEYS_PER_LOCK: usize = 2048;
+
 /// The part of a row that the index needs besides its key, see [`KeyIndex::restore`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RestoredRow {
@@ -79,23 +82,38 @@ impl KeyIndex {
         self.keys.get(key)?.find(at)
     }
 
-    /// Visits the keys of `range` that exist at main revision `at`, in order, until `visit` breaks.
+    /// Visits the keys of `range` that exist at main revision `at`, in order, until `visit` breaks or [`KEYS_PER_LOCK`] keys were looked
+    /// at. Deleted keys count too. Returns where the rest of the range begins, if there may be any.
     pub(crate) fn visit(
         &self,
         range: KeyRange<'_>,
         at: i64,
         visit: &mut dyn FnMut(&[u8], Found) -> ControlFlow<()>,
-    ) -> ControlFlow<()> {
+    ) -> Option<Vec<u8>> {
         if let KeyRange::Single(key) = range {
-            return match self.find(key, at) {
-                Some(found) => visit(key, found),
-                None => ControlFlow::Continue(()),
-            };
+            let _ = visit(key, self.find(key, at)?);
+            return None;
         }
-        self.visit_entries(range, &mut |key, entry| match entry.find(at) {
+        self.visit_some_entries(range, &mut |key, entry| match entry.find(at) {
             Some(found) => visit(key, found),
             None => ControlFlow::Continue(()),
         })
+    }
+
+    /// Returns all keys of `range` that exist at main revision `at`.
+    #[cfg(test)]
+    pub(crate) fn all(&self, range: KeyRange<'_>, at: i64) -> Vec<(Vec<u8>, Found)> {
+        let (mut all, mut next) = (Vec::new(), None::<Vec<u8>>);
+        loop {
+            let rest = next.as_deref().map_or(range, |next| range.rest_from(next));
+            next = self.visit(rest, at, &mut |key, found| {
+                all.push((key.to_vec(), found));
+                ControlFlow::Continue(())
+            });
+            if next.is_none() {
+                return all;
+            }
+        }
     }
 
     /// Counts the keys of `range` that exist at main revision `at`. Stops after about the work of visiting `keys_max` keys.
@@ -113,16 +131,26 @@ impl KeyIndex {
         self.keys.count(range.start(), end, at, keys_max, |entry| entry.find(at).is_some())
     }
 
-    /// Whether a compaction at `at` would keep any row of any key.
+    /// Looks for a row that a compaction at `at` would keep, in up to [`KEYS_PER_LOCK`] keys from `start` on. Breaks with whether the index
+    /// has one, or continues with the next start.
     ///
     /// `with_tombstones` distinguishes two cases in etcd: a compaction keeps the tombstone at its own revision, HashKV
     /// does not. Stops at the first row found, which is nearly always that of the first key.
-    pub(crate) fn keeps_any(&self, at: i64, with_tombstones: bool) -> bool {
-        self.visit_entries(KeyRange::From(&[]), &mut |_, entry| match entry.kept_at(at) {
-            Some(kept) if with_tombstones || !kept.is_tombstone => ControlFlow::Break(()),
-            Some(_) | None => ControlFlow::Continue(()),
-        })
-        .is_break()
+    pub(crate) fn keeps_any(
+        &self,
+        start: &[u8],
+        at: i64,
+        with_tombstones: bool,
+    ) -> ControlFlow<bool, Vec<u8>> {
+        let mut is_kept = false;
+        let next = self.visit_some_entries(KeyRange::From(start), &mut |_, entry| {
+            is_kept = entry.kept_at(at).is_some_and(|kept| with_tombstones || !kept.is_tombstone);
+            if is_kept { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        match next {
+            Some(next) if !is_kept => ControlFlow::Continue(next),
+            Some(_) | None => ControlFlow::Break(is_kept),
+        }
     }
 
     /// Returns the rows that a compaction at `at` keeps, without tombstones, in order.
@@ -214,6 +242,25 @@ impl KeyIndex {
             }
         }
         true
+    }
+
+    /// Visits up to [`KEYS_PER_LOCK`] keys of a range, until `visit` breaks. Returns where the rest begins, if there may be any.
+    fn visit_some_entries(
+        &self,
+        range: KeyRange<'_>,
+        visit: &mut dyn FnMut(&[u8], &Entry) -> ControlFlow<()>,
+    ) -> Option<Vec<u8>> {
+        let (mut seen, mut next) = (0, None);
+        let _ = self.visit_entries(range, &mut |key, entry| {
+            seen += 1;
+            if visit(key, entry).is_continue() && seen < KEYS_PER_LOCK {
+                return ControlFlow::Continue(());
+            }
+            // The next possible key.
+            next = Some([key, &[0]].concat());
+            ControlFlow::Break(())
+        });
+        next
     }
 
     /// Visits all keys of a range, including their whole history.

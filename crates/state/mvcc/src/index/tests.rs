@@ -35,15 +35,6 @@ impl Naive {
     }
 }
 
-fn collect(index: &KeyIndex, range: KeyRange<'_>, at: i64) -> Vec<(Vec<u8>, Found)> {
-    let mut seen = Vec::new();
-    let _ = index.visit(range, at, &mut |key, found| {
-        seen.push((key.to_vec(), found));
-        ControlFlow::Continue(())
-    });
-    seen
-}
-
 /// Counts in steps of `keys_max` keys.
 fn count(index: &KeyIndex, range: KeyRange<'_>, at: i64, keys_max: usize) -> usize {
     let mut part = index.count(range, at, keys_max);
@@ -132,7 +123,7 @@ proptest! {
                         prop_assert_eq!(index.kept_at(key, at), naive.kept(key, at), "{:?} at {}", key, at);
                     }
                     let any = naive.rows.keys().any(|key| naive.kept(key, at).is_some());
-                    prop_assert_eq!(index.keeps_any(at, true), any);
+                    prop_assert_eq!(index.keeps_any(b"", at, true), ControlFlow::Break(any));
                     compact(&mut index, at);
                     compacted = at;
                     // The model must find the same rows after the compaction.
@@ -144,7 +135,7 @@ proptest! {
                     let at = compacted + (revision - compacted) * i64::from(part) / 255;
                     let (low, high) = (key_of(u16::from(part)), key_of(u16::from(part) * 3));
                     for range in [KeyRange::From(b""), KeyRange::Until(&low, &high), KeyRange::Single(&low)] {
-                        prop_assert_eq!(collect(&index, range, at), naive.visit(range, at));
+                        prop_assert_eq!(index.all(range, at), naive.visit(range, at));
                         prop_assert_eq!(count(&index, range, at, usize::from(part)), naive.visit(range, at).len());
                     }
                 }
@@ -193,9 +184,9 @@ proptest! {
         let from = index.incomplete_below();
         for at in from..=revision {
             let all = KeyRange::From(b"");
-            prop_assert_eq!(collect(&restored, all, at), collect(&index, all, at), "at {}", at);
-            prop_assert_eq!(count(&restored, all, at, 100), collect(&index, all, at).len(), "at {}", at);
-            prop_assert_eq!(restored.keeps_any(at, false), index.keeps_any(at, false));
+            prop_assert_eq!(restored.all(all, at), index.all(all, at), "at {}", at);
+            prop_assert_eq!(count(&restored, all, at, 100), index.all(all, at).len(), "at {}", at);
+            prop_assert_eq!(restored.keeps_any(b"", at, false), index.keeps_any(b"", at, false));
         }
         prop_assert_eq!((restored.len(), restored.live()), (index.len(), index.live()));
     }

@@ -1,5 +1,3 @@
-use std::ops::ControlFlow;
-
 use proptest::prelude::*;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use vfs::{Dir, sim::SimDisk};
@@ -80,17 +78,10 @@ fn pairs_of_store(reader: &Reader, revision: i64) -> Vec<Pair> {
 }
 
 fn pairs_of_index(loaded: &Loaded, revision: i64) -> Vec<(Bytes, i64, i64, i64)> {
-    let mut pairs = Vec::new();
-    let _ = loaded.index.visit(KeyRange::From(b""), revision, &mut |key, found| {
-        pairs.push((
-            Bytes::copy_from_slice(key),
-            found.created,
-            found.modified.main,
-            found.version,
-        ));
-        ControlFlow::Continue(())
-    });
-    pairs
+    let pair = |(key, found): (Vec<u8>, crate::index::Found)| {
+        (Bytes::from(key), found.created, found.modified.main, found.version)
+    };
+    loaded.index.all(KeyRange::From(b""), revision).into_iter().map(pair).collect()
 }
 
 /// Gives the loader the first rows in an order that depends on `seed`, and lets it read the others.

@@ -124,6 +124,7 @@ fn read_rows(
     to: i64,
     each: &mut EachRow<'_>,
 ) -> Result<i64, StorageError> {
+    locks::rule::check_io();
     let (view, compacted) = reader.shared().history();
     for row in view.rows(from..Revision::first_of(to.saturating_add(1)))? {
         let (key, value) = row?;

@@ -49,7 +49,7 @@ pub struct Events {
     /// With `options`, selects the rows of a block that belong to this list.
     watched: Arc<Watched>,
     options: EventOptions,
-    /// The write lock is taken once, for the eviction. No other lock is taken while a resident list is locked.
+    /// The write lock is taken once, to swap in the evicted form. No other lock is taken while a resident list is locked.
     content: RwLock<Content>,
     /// The hub's count of bytes in use, once this list is part of it.
     used: Option<Arc<AtomicUsize>>,
@@ -91,8 +91,10 @@ impl Events {
         self.count += 1;
         self.len_bytes += part.bytes.len();
         let content = self.content.get_mut();
-        if self.len_bytes > resident_bytes_max {
-            content.evict();
+        if self.len_bytes > resident_bytes_max
+            && let Content::Resident(parts) = content
+        {
+            *content = Content::evicted(parts);
         }
         match content {
             Content::Resident(parts) => parts.push(part),
@@ -129,12 +131,16 @@ impl Events {
 
     /// Drops the bytes of the events.
     pub(super) fn evict(&self) {
-        let mut content = self.content.write();
-        let before = content.memory_bytes();
-        content.evict();
+        // Only the hub writes, so this long read blocks no stream.
+        let evicted = match &*self.content.read_for_long() {
+            Content::Resident(parts) => Content::evicted(parts),
+            Content::Evicted(_) => return,
+        };
+        let bytes = evicted.memory_bytes();
+        let resident = std::mem::replace(&mut *self.content.write(), evicted);
         if let Some(used) = &self.used {
-            used.fetch_add(content.memory_bytes(), Ordering::Relaxed);
-            used.fetch_sub(before, Ordering::Relaxed);
+            used.fetch_add(bytes, Ordering::Relaxed);
+            used.fetch_sub(resident.memory_bytes(), Ordering::Relaxed);
         }
     }
 
@@ -171,7 +177,8 @@ impl Events {
         if self.write_resident(range.clone(), buf) {
             return Ok(());
         }
-        let Content::Evicted(blocks) = &*self.content() else {
+        // An evicted list is never written again, so this long read blocks no other thread.
+        let Content::Evicted(blocks) = &*self.content.read_for_long() else {
             unreachable!("an evicted list stays evicted")
         };
         let first = blocks.partition_point(|block| block.bytes.end <= range.start);
@@ -250,14 +257,13 @@ impl Drop for Events {
 }
 
 impl Content {
-    fn evict(&mut self) {
-        if let Content::Resident(parts) = self {
-            let mut blocks = Vec::with_capacity(1);
-            for part in &*parts {
-                add_to_blocks(&mut blocks, part);
-            }
-            *self = Content::Evicted(blocks);
+    fn evicted(parts: &[Part]) -> Self {
+        locks::rule::count_steps(parts.len());
+        let mut blocks = Vec::with_capacity(1);
+        for part in parts {
+            add_to_blocks(&mut blocks, part);
         }
+        Content::Evicted(blocks)
     }
 
     /// Returns the memory of a list with this content. An event that is in several lists counts for each.

@@ -33,6 +33,10 @@ impl EventMemory {
         self.used.load(Ordering::Relaxed)
     }
 
+    pub(super) fn counter(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.used)
+    }
+
     /// Whether the limit is exceeded although all lists are evicted.
     pub(super) fn is_exceeded(&self) -> bool {
         self.used_bytes() > self.limit_bytes

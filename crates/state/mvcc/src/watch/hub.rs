@@ -3,7 +3,8 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicUsize},
+    task::Waker,
     time::Duration,
 };
 
@@ -15,6 +16,7 @@ use super::{
     groups::{GroupId, Groups},
     lagging::Lagging,
     previous::PrevKvEvents,
+    queue::{Capacity, Queue, Taken},
 };
 use crate::StorageError;
 
@@ -90,9 +92,12 @@ pub struct Hub {
     pub(super) lagging: Lagging,
     /// When streams report progress to idle watchers: due time and slot.
     ticks: BTreeSet<(Duration, u32)>,
-    /// Progress requests that wait for a revision to be published: the store's when the request came, or the start of a watcher.
+    /// Progress requests that wait until the revision is published that the store had when they came.
     progress_at: BTreeSet<(i64, StreamId)>,
-    ready: Vec<StreamId>,
+    /// Watchers whose answer to a progress request waits for their start revision: that revision, and their slot.
+    progress_at_start: BTreeSet<(i64, u32)>,
+    /// See [`Hub::take_wakers`].
+    wakers: Vec<Waker>,
     stats: Stats,
 }
 
@@ -108,21 +113,17 @@ pub(super) struct Stream {
     /// cancels it, as in etcd.
     watchers: BTreeMap<i64, Option<u32>>,
     next_id: i64,
-    /// Messages, each with its share of `queued_bytes`.
-    queue: VecDeque<(Message, usize)>,
-    queued_bytes: usize,
+    queue: Arc<Queue>,
     /// All lagging watchers, even if they wait for room in the queue.
     lagging: BTreeSet<u32>,
     /// Whether the lagging watchers wait for room in the queue.
     is_parked: bool,
-    /// Whether the stream was reported as ready since its queue was last found empty.
-    is_ready: bool,
     progress_every: Duration,
     next_tick: Duration,
     /// Whether a progress request waits for the lagging watchers, or for room in the queue.
     owes_progress: bool,
-    /// The entry of [`Hub::progress_at`] that waits for the start revision of a watcher.
-    progress_at_start: Option<i64>,
+    /// Ids of the watchers that have left [`Hub::progress_at_start`], and whose answer waits for the same.
+    owed_watchers: BTreeSet<i64>,
 }
 
 #[derive(Debug)]
@@ -178,7 +179,8 @@ impl Hub {
             lagging: Lagging::default(),
             ticks: BTreeSet::new(),
             progress_at: BTreeSet::new(),
-            ready: Vec::new(),
+            progress_at_start: BTreeSet::new(),
+            wakers: Vec::new(),
             stats: Stats::default(),
         }
     }
@@ -193,6 +195,12 @@ impl Hub {
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.memory.used_bytes()
+    }
+
+    /// Returns the counter behind [`Hub::memory_bytes`], for other threads.
+    #[must_use]
+    pub fn memory_counter(&self) -> Arc<AtomicUsize> {
+        self.memory.counter()
     }
 
     /// Shortens all queues while the memory limit is exceeded.
@@ -213,28 +221,30 @@ impl Hub {
         self.stats
     }
 
-    /// Number of queued messages of all streams. Visits every stream.
-    #[must_use]
-    pub fn pending_messages(&self) -> usize {
-        self.streams.iter().filter_map(|slot| slot.stream.as_ref()).map(|s| s.queue.len()).sum()
-    }
-
     /// Opens a stream. From `now` on, watchers that want progress get it every `progress_every`. The caller adds jitter,
     /// so that streams do not report at the same time (etcd: 10 minutes, plus up to a tenth).
     pub fn open_stream(&mut self, now: Duration, progress_every: Duration) -> StreamId {
+        self.open_stream_with(Arc::new(Queue::new(Arc::default())), now, progress_every)
+    }
+
+    /// Like [`Hub::open_stream`], for a stream that takes its messages from a new `queue`.
+    pub fn open_stream_with(
+        &mut self,
+        queue: Arc<Queue>,
+        now: Duration,
+        progress_every: Duration,
+    ) -> StreamId {
         let next_tick = now.saturating_add(progress_every);
         let stream = Stream {
             watchers: BTreeMap::new(),
             next_id: 0,
-            queue: VecDeque::new(),
-            queued_bytes: 0,
+            queue,
             lagging: BTreeSet::new(),
             is_parked: false,
-            is_ready: false,
             progress_every,
             next_tick,
             owes_progress: false,
-            progress_at_start: None,
+            owed_watchers: BTreeSet::new(),
         };
         let slot = match self.free_streams.pop() {
             Some(slot) => slot,
@@ -257,9 +267,8 @@ impl Hub {
         let Some(stream) = self.stream_mut(id) else { return };
         let watchers: Vec<u32> = stream.watchers.values().filter_map(|slot| *slot).collect();
         let next_tick = stream.next_tick;
-        if let Some(start) = stream.progress_at_start {
-            self.progress_at.remove(&(start, id));
-        }
+        let waker = stream.queue.close();
+        self.wakers.extend(waker);
         for watcher in watchers {
             self.remove_watcher(watcher);
         }
@@ -269,16 +278,15 @@ impl Hub {
         self.stats.streams -= 1;
     }
 
-    /// Closes all streams, or those with a lagging watcher, after history could not be read. Returns them.
-    pub fn close_streams(&mut self, only_lagging: bool) -> Vec<StreamId> {
+    /// Closes all streams, or those with a lagging watcher, after history could not be read.
+    pub fn close_streams(&mut self, only_lagging: bool) {
         let is_affected = |stream: &Stream| !only_lagging || !stream.lagging.is_empty();
         let slots = (0..)
             .zip(&self.streams)
             .filter(|(_, entry)| entry.stream.as_ref().is_some_and(is_affected));
         let ids: Vec<StreamId> =
             slots.map(|(slot, entry)| StreamId { slot, serial: entry.serial }).collect();
-        ids.iter().for_each(|id| self.close_stream(*id));
-        ids
+        ids.into_iter().for_each(|id| self.close_stream(id));
     }
 
     /// Whether the stream is open.
@@ -287,11 +295,10 @@ impl Hub {
         self.stream(id).is_some()
     }
 
-    /// Whether the stream's queue is below its limits. Answers to the client's own requests are queued in any case, so
-    /// stop reading requests from a stream without room.
+    /// See [`Queue::has_room`].
     #[must_use]
     pub fn has_room(&self, id: StreamId) -> bool {
-        self.stream(id).is_some_and(|stream| stream.has_room(&self.limits))
+        self.stream(id).is_some_and(|stream| stream.queue.has_room())
     }
 
     /// Creates a watcher, or queues a refusal. `store_revision` is the store's current revision, which may be ahead of the hub.
@@ -393,6 +400,7 @@ impl Hub {
             body: Body::Canceled,
         };
         self.enqueue(stream_id.slot, message);
+        self.send_owed_progress(stream_id.slot);
     }
 
     /// Answers a progress request as soon as all watchers of the stream are synced. The client may have seen `store_revision` already, so
@@ -406,30 +414,35 @@ impl Hub {
         }
     }
 
-    /// Sends one message for the whole stream. But a client resumes a watch after its last progress, so a watcher with a future start
-    /// revision gets none until the store has reached that. Meanwhile each of the others gets its own.
+    /// Sends the answers that a stream is owed, once its watchers are synced and its queue has room. Each watcher gets one answer.
+    ///
+    /// That is usually one message for the whole stream. But a client resumes a watch after its last progress, so a watcher with a future
+    /// start revision gets none until the store has reached that. If the stream has such a watcher, each watcher gets its own message.
     fn send_owed_progress(&mut self, slot: u32) {
-        let (current, entry) = (self.current, &mut self.streams[slot as usize]);
-        let stream_id = StreamId { slot, serial: entry.serial };
-        let Some(stream) = entry.stream.as_mut() else { return };
-        if !stream.owes_progress || !stream.lagging.is_empty() || !stream.has_room(&self.limits) {
+        let current = self.current;
+        let Some(stream) = self.streams[slot as usize].stream.as_mut() else { return };
+        let is_owed = stream.owes_progress || !stream.owed_watchers.is_empty();
+        if !is_owed || !stream.lagging.is_empty() || !stream.check_room(&self.limits) {
             return;
         }
-        stream.owes_progress = false;
-        let watchers = || {
-            let slots = stream.watchers.values().flatten();
-            slots.filter_map(|slot| self.watchers[*slot as usize].as_ref())
-        };
-        let next_start = watchers().map(|watcher| watcher.start).filter(|at| *at > current).min();
-        let started = watchers().filter(|watcher| watcher.start <= current);
-        let ids: Vec<i64> = match next_start {
-            Some(_) => started.map(|watcher| watcher.id).collect(),
-            None => started.take(1).map(|_| NO_WATCH_ID).collect(),
-        };
-        if let Some(earlier) = std::mem::replace(&mut stream.progress_at_start, next_start) {
-            self.progress_at.remove(&(earlier, stream_id));
+        let mut ids = Vec::from_iter(std::mem::take(&mut stream.owed_watchers));
+        if std::mem::take(&mut stream.owes_progress) {
+            // The answer to this request includes them.
+            ids.clear();
+            let mut has_future_watcher = false;
+            for &watcher_slot in stream.watchers.values().flatten() {
+                let Some(watcher) = &self.watchers[watcher_slot as usize] else { continue };
+                if watcher.start <= current {
+                    ids.push(watcher.id);
+                } else {
+                    has_future_watcher = true;
+                    self.progress_at_start.insert((watcher.start, watcher_slot));
+                }
+            }
+            if !has_future_watcher && !ids.is_empty() {
+                ids = vec![NO_WATCH_ID];
+            }
         }
-        self.progress_at.extend(next_start.map(|start| (start, stream_id)));
         for watch_id in ids {
             let body = Body::Progress;
             self.enqueue(slot, Message { watch_id, revision: current, may_fragment: false, body });
@@ -556,8 +569,8 @@ impl Hub {
                 if events.is_empty() {
                     watcher.next = batch.revision + 1;
                 } else if !Self::deliver(
-                    &mut self.streams,
-                    &mut self.ready,
+                    &self.streams,
+                    &mut self.wakers,
                     &self.limits,
                     watcher,
                     batch.revision,
@@ -580,11 +593,25 @@ impl Hub {
 
     /// Answers the progress requests that waited for a revision which is now published.
     fn answer_progress(&mut self) {
+        let mut streams = Vec::new();
+        while let Some(&(start, slot)) = self.progress_at_start.first()
+            && start <= self.current
+        {
+            self.progress_at_start.pop_first();
+            let Some(watcher) = &self.watchers[slot as usize] else { continue };
+            if let Some(stream) = &mut self.streams[watcher.stream as usize].stream {
+                stream.owed_watchers.insert(watcher.id);
+                streams.push(watcher.stream);
+            }
+        }
         while let Some(&(revision, stream_id)) = self.progress_at.first()
             && revision <= self.current
         {
             self.progress_at.pop_first();
             self.request_progress(stream_id, revision);
+        }
+        for stream in streams {
+            self.send_owed_progress(stream);
         }
     }
 
@@ -607,21 +634,15 @@ impl Hub {
         self.answer_progress();
     }
 
-    /// Appends the streams that have queued messages. Each is reported once, until its queue has been found empty.
-    pub fn take_ready(&mut self, ready: &mut Vec<StreamId>) {
-        ready.append(&mut self.ready);
+    /// Returns the wakers of the streams that [waited](Queue::take), and have a message now or were closed.
+    pub fn take_wakers(&mut self) -> Vec<Waker> {
+        std::mem::take(&mut self.wakers)
     }
 
-    /// Reports every stream as ready, because something else than its queue has changed.
+    /// Wakes every stream that waits, because something else than its queue has changed.
     pub fn wake_streams(&mut self) {
-        for (slot, entry) in (0u32..).zip(&mut self.streams) {
-            if let Some(stream) = &mut entry.stream
-                && !stream.is_ready
-            {
-                stream.is_ready = true;
-                self.ready.push(StreamId { slot, serial: entry.serial });
-            }
-        }
+        let streams = self.streams.iter().filter_map(|entry| entry.stream.as_ref());
+        self.wakers.extend(streams.filter_map(|stream| stream.queue.take_waker()));
     }
 
     /// Returns the range of each watcher of a stream: a key, and a range end as in requests.
@@ -632,17 +653,19 @@ impl Hub {
         watchers.map(|watcher| self.groups.get(watcher.group).range())
     }
 
-    /// Takes the next message of a stream. After `None`, [`Hub::take_ready`] reports the stream when it has a message again.
+    /// Calls [`Queue::take`] for one message, and [`Hub::resume`] if needed. For a caller on the hub's thread.
     pub fn poll(&mut self, id: StreamId) -> Option<Message> {
-        let limits = self.limits;
-        let stream = self.stream_mut(id)?;
-        let Some((message, cost)) = stream.queue.pop_front() else {
-            stream.is_ready = false;
-            return None;
-        };
-        stream.queued_bytes -= cost;
-        if stream.is_parked && stream.has_half_room(&limits) {
-            stream.is_parked = false;
+        let mut messages = VecDeque::new();
+        if self.stream(id)?.queue.take(1, &mut messages, None) == Taken::NeedsResume {
+            self.resume(id);
+        }
+        messages.pop_front()
+    }
+
+    /// Goes on with the work that waited for room in a stream's queue: see [`Taken::NeedsResume`].
+    pub fn resume(&mut self, id: StreamId) {
+        let Some(stream) = self.stream_mut(id) else { return };
+        if std::mem::take(&mut stream.is_parked) {
             let watchers: Vec<u32> = stream.lagging.iter().copied().collect();
             for slot in watchers {
                 if let Some(watcher) = self.watcher(slot) {
@@ -652,7 +675,6 @@ impl Hub {
             }
         }
         self.send_owed_progress(id.slot);
-        Some(message)
     }
 
     /// Whether [`Hub::catch_up`] has something to do.
@@ -677,51 +699,35 @@ impl Hub {
 
     fn stream_has_room(&self, slot: u32) -> bool {
         let stream = self.streams.get(slot as usize).and_then(|slot| slot.stream.as_ref());
-        stream.is_some_and(|stream| stream.has_room(&self.limits))
+        stream.is_some_and(|stream| stream.check_room(&self.limits))
     }
 
     /// Queues a message, even if the queue is full.
     fn enqueue(&mut self, stream: u32, message: Message) {
-        Self::enqueue_on(&mut self.streams, &mut self.ready, stream, message);
-    }
-
-    fn enqueue_on(streams: &mut [Slot], ready: &mut Vec<StreamId>, slot: u32, message: Message) {
-        let entry = &mut streams[slot as usize];
-        let Some(stream) = entry.stream.as_mut() else { return };
-        // Consecutive messages with the same events share them, so their size is counted once.
-        let is_shared =
-            stream.queue.back().is_some_and(|(last, _)| last.shares_events_with(&message));
-        let cost = message.cost_bytes(is_shared);
-        stream.queued_bytes += cost;
-        stream.queue.push_back((message, cost));
-        if !stream.is_ready {
-            stream.is_ready = true;
-            ready.push(StreamId { slot, serial: entry.serial });
+        if let Some(stream) = &self.streams[stream as usize].stream {
+            stream.queue.push(message, stream.capacity(&self.limits), &mut self.wakers);
         }
     }
 
     /// Queues events for a watcher, if its stream has room. Returns whether it had.
     fn deliver(
-        streams: &mut [Slot],
-        ready: &mut Vec<StreamId>,
+        streams: &[Slot],
+        wakers: &mut Vec<Waker>,
         limits: &Limits,
         watcher: &mut Watcher,
         revision: i64,
         events: Arc<Events>,
     ) -> bool {
-        let stream = streams.get(watcher.stream as usize).and_then(|slot| slot.stream.as_ref());
-        if !stream.is_some_and(|stream| stream.has_room(limits)) {
-            return false;
-        }
-        watcher.is_progress_due = false;
+        let Some(stream) = &streams[watcher.stream as usize].stream else { return false };
         let message = Message {
             watch_id: watcher.id,
             revision,
             may_fragment: watcher.may_fragment,
             body: Body::Events(events),
         };
-        Self::enqueue_on(streams, ready, watcher.stream, message);
-        true
+        let is_queued = stream.queue.try_push(message, stream.capacity(limits), wakers);
+        watcher.is_progress_due &= !is_queued;
+        is_queued
     }
 
     /// Queues events from history for a lagging watcher, if its stream has room. Returns whether it had.
@@ -729,8 +735,8 @@ impl Hub {
         let Some(watcher) = self.watchers[slot as usize].as_mut() else { return false };
         let count = events.len() as u64;
         let is_queued = Self::deliver(
-            &mut self.streams,
-            &mut self.ready,
+            &self.streams,
+            &mut self.wakers,
             &self.limits,
             watcher,
             self.current,
@@ -775,7 +781,7 @@ impl Hub {
         let limits = self.limits;
         if let Some(stream) = self.streams[stream_slot as usize].stream.as_mut() {
             stream.lagging.insert(slot);
-            if !stream.is_parked && !stream.has_room(&limits) {
+            if !stream.is_parked && !stream.check_room(&limits) {
                 Self::park(&mut self.lagging, &self.watchers, stream);
             } else if !stream.is_parked {
                 self.lagging.insert((next, slot));
@@ -830,7 +836,7 @@ impl Hub {
         if was_waiting {
             self.lagging.insert((next, slot));
         }
-        if !stream.has_room(&limits) {
+        if !stream.check_room(&limits) {
             Self::park(&mut self.lagging, &self.watchers, stream);
         }
     }
@@ -845,12 +851,17 @@ impl Hub {
             stream.watchers.insert(id, None);
         }
         self.enqueue(stream, Message { watch_id: id, revision: 0, may_fragment: false, body });
+        self.send_owed_progress(stream);
     }
 
     /// Removes a watcher from all lists except its stream's.
     fn remove_watcher(&mut self, slot: u32) {
         let Some(watcher) = self.watchers[slot as usize].as_ref() else { return };
         let group = watcher.group;
+        self.progress_at_start.remove(&(watcher.start, slot));
+        if let Some(stream) = &mut self.streams[watcher.stream as usize].stream {
+            stream.owed_watchers.remove(&watcher.id);
+        }
         if watcher.is_synced {
             self.leave_synced(slot);
         } else {
@@ -864,16 +875,18 @@ impl Hub {
 }
 
 impl Stream {
-    /// Whether the queue is below its limits. At least four messages per watcher are allowed, because one revision may
+    /// Returns the limits of the queue. At least four messages per watcher are allowed, because one revision may
     /// concern all watchers of a stream.
-    fn has_room(&self, limits: &Limits) -> bool {
-        let messages = limits.queue_messages.max(self.watchers.len().saturating_mul(4));
-        self.queue.len() < messages && self.queued_bytes < limits.queue_bytes
+    fn capacity(&self, limits: &Limits) -> Capacity {
+        Capacity {
+            messages: limits.queue_messages.max(self.watchers.len().saturating_mul(4)),
+            bytes: limits.queue_bytes,
+            resume_messages: limits.queue_messages / 2,
+        }
     }
 
-    /// Whether the queue is at most half full. Resuming lagging watchers after every message would read history for a
-    /// single message each time.
-    fn has_half_room(&self, limits: &Limits) -> bool {
-        self.queue.len() <= limits.queue_messages / 2 && self.queued_bytes <= limits.queue_bytes / 2
+    /// See [`Queue::check_room`].
+    fn check_room(&self, limits: &Limits) -> bool {
+        self.queue.check_room(self.capacity(limits))
     }
 }

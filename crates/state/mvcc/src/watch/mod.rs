@@ -1,15 +1,15 @@
 //! Watchers: delivers each event to its watchers, in order, without ever blocking the writer.
 //!
 //! ```text
-//!   publish(batch) ──► groups by key, by interval ──► synced watchers ──► queue of the stream ──► poll
+//!   publish(batch) ──► groups by key, by interval ──► synced watchers ──► queue of the stream ──► take
 //!                                                        │ full            │ room
 //!                                                        ▼                 ▼
 //!   catch_up ◄── history (key bucket) ◄── cursor: the next revision that the watcher needs
 //! ```
 //!
 //! A [`Hub`] holds the watchers of many streams. It is a plain value, and the shell decides on which thread it lives.
-//! The shell passes it every [`EventBatch`] in order, calls [`Hub::catch_up`] while watchers are lagging, and polls the
-//! streams that [`Hub::take_ready`] reports.
+//! The shell passes it every [`EventBatch`] in order, calls [`Hub::catch_up`] while watchers are lagging, and calls the
+//! wakers of [`Hub::take_wakers`]. Each stream takes its messages from its own [`Queue`], on any thread.
 //!
 //! A watcher is *synced* if it has all events up to the hub's revision, and *lagging* otherwise. Only synced watchers get
 //! events as they happen. If the queue of its stream is full, a watcher becomes lagging, and the hub only remembers the
@@ -25,7 +25,8 @@
 //! Invariants
 //! - a watcher gets each matching event once, in the order of revisions, and all events of a revision in one message;
 //! - a progress message with revision r is queued after all events up to r;
-//! - answers to a client's requests (created, canceled) are queued even if the queue is full: see [`Hub::has_room`].
+//! - a progress request gets at most one answer for each watcher;
+//! - answers to a client's requests (created, canceled) are queued even if the queue is full: see [`Queue::has_room`].
 //!
 //! Upstream: server/mvcc/watchable_store.go, watcher_group.go, server/etcdserver/api/v3rpc/watch.go (3.5.30). Differs:
 //! - "victims" (etcd's watchers with a batch that did not fit) are ordinary lagging watchers;
@@ -43,6 +44,7 @@ mod intervals;
 mod lagging;
 mod message;
 mod previous;
+mod queue;
 mod request;
 
 pub use catch_up::{EachRow, History};
@@ -50,6 +52,7 @@ pub use event::{Event, EventBatch, EventKind};
 pub use event_list::{Events, RereadError};
 pub use hub::{Hub, Limits, Stats, StreamId};
 pub use message::{Body, Message, NO_WATCH_ID, Response};
+pub use queue::{Queue, Taken};
 pub use request::{Refusal, WatchSpec};
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-use std::{cell::Cell, time::Duration};
+use std::{cell::Cell, collections::VecDeque, sync::Arc, task::Waker, time::Duration};
 
 use backend::schema::{Revision, RowKey};
 use bytes::Bytes;
@@ -473,7 +473,7 @@ fn watch_progress_request_is_answered_when_all_watchers_are_synced() {
     test.request_progress(stream);
     assert_eq!(test.drain(stream), ["2 r2 created", "0 r2 progress", "1 r2 progress"]);
     test.write(&["+y"]);
-    assert_eq!(test.drain(stream), ["-1 r3 progress"]);
+    assert_eq!(test.drain(stream), ["2 r3 progress"]);
     test.write(&["+y"]);
     assert!(test.drain(stream).is_empty(), "it was answered");
     // The lagging watcher leaves instead.
@@ -493,7 +493,7 @@ fn watch_progress_is_never_older_than_the_creation_of_a_watcher() {
     test.hub.create(stream, &WatchSpec::new(&request).unwrap(), 3);
     test.write(&["+x"]);
     test.write(&["+x"]);
-    assert_eq!(test.drain(stream), ["1 r3 created", "0 r2 progress", "-1 r3 progress"]);
+    assert_eq!(test.drain(stream), ["1 r3 created", "0 r2 progress", "1 r3 progress"]);
 }
 
 /// A client may have the answer to a write, and ask for progress, before the events of the write are published.
@@ -550,28 +550,81 @@ fn watch_progress_notify_goes_to_idle_synced_watchers() {
 }
 
 #[test]
-fn watch_ready_stream_is_reported_once_until_empty() {
+fn watch_progress_request_gets_one_answer_for_each_future_watcher() {
     let mut test = TestHub::new();
-    let (first, second) = (test.stream(), test.stream());
-    test.watch(first, "k");
-    test.watch(second, "k");
-    test.drain(first);
-    test.drain(second);
-    let ready = |test: &mut TestHub| {
-        let mut ready = Vec::new();
-        test.hub.take_ready(&mut ready);
-        ready
-    };
-    ready(&mut test);
+    let stream = test.stream();
+    for start_revision in [2, 3, 4, 4] {
+        test.create(stream, watch_from("k", start_revision));
+    }
+    test.request_progress(stream);
+    // The next watcher takes the slot of this one, but not its answer.
+    test.hub.cancel(stream, 3, 1);
+    test.create(stream, watch_from("k", 4));
+    test.drain(stream);
+    for _ in 0..5 {
+        test.write(&["+other"]);
+    }
+    assert_eq!(test.drain(stream), ["0 r2 progress", "1 r3 progress", "2 r4 progress"]);
+}
+
+#[test]
+fn watch_progress_at_a_start_revision_follows_the_events_that_were_skipped() {
+    let mut test = TestHub::new();
+    let stream = test.stream();
+    test.create(stream, watch_from("k", 2));
+    test.request_progress(stream);
+    test.drain(stream);
+    let mut writer = TestHub::new();
+    writer.write(&["+k"]);
+    test.history = writer.history;
+    test.hub.resync(2);
+    assert!(test.drain(stream).is_empty());
+    test.catch_up();
+    assert_eq!(test.drain(stream), ["0 r2 +k@2", "0 r2 progress"]);
+}
+
+/// Opens a stream with a watcher of `k`, and returns its empty queue.
+fn stream_with_queue(test: &mut TestHub) -> (StreamId, Arc<Queue>) {
+    let queue = Arc::new(Queue::new(Arc::default()));
+    let stream = test.hub.open_stream_with(Arc::clone(&queue), Duration::ZERO, MINUTE);
+    test.watch(stream, "k");
+    (stream, queue)
+}
+
+#[test]
+fn watch_stream_that_waits_is_woken_once_by_a_message_or_its_end() {
+    let mut test = TestHub::new();
+    let (stream, queue) = stream_with_queue(&mut test);
+    let take = || queue.take(10, &mut VecDeque::new(), Some(Waker::noop()));
+    assert_eq!(take(), Taken::Open);
     test.write(&["+k"]);
     test.write(&["+k"]);
-    assert_eq!(ready(&mut test), [first, second]);
-    assert!(test.hub.poll(first).is_some());
+    assert_eq!(test.hub.take_wakers().len(), 1);
+    assert_eq!(take(), Taken::Open);
     test.write(&["+k"]);
-    assert!(ready(&mut test).is_empty());
-    assert_eq!(test.drain(first).len(), 2);
+    assert!(test.hub.take_wakers().is_empty(), "it took messages, so it does not wait");
+    assert_eq!([take(), take()], [Taken::Open; 2]);
+    test.hub.close_stream(stream);
+    assert_eq!(test.hub.take_wakers().len(), 1);
+    assert_eq!(take(), Taken::Closed);
+}
+
+#[test]
+fn watch_full_queue_asks_once_to_resume_the_hub_when_it_is_half_empty() {
+    let mut test = TestHub::with(Limits { queue_messages: 4, ..Limits::default() });
+    let (stream, queue) = stream_with_queue(&mut test);
+    for _ in 0..5 {
+        test.write(&["+k"]);
+    }
+    test.request_progress(stream);
+    let taken = [(); 4].map(|()| queue.take(1, &mut VecDeque::new(), None));
+    assert_eq!(taken, [Taken::Open, Taken::NeedsResume, Taken::Open, Taken::Open]);
+    // The hub goes on before it learns of the room.
     test.write(&["+k"]);
-    assert_eq!(ready(&mut test), [first]);
+    assert!(!test.hub.needs_catch_up());
+    test.hub.resume(stream);
+    test.catch_up();
+    assert_eq!(test.drain(stream), ["0 r7 +k@6 +k@7", "-1 r7 progress"]);
 }
 
 #[test]
@@ -686,9 +739,6 @@ fn watch_hub_is_deterministic() {
         for round in 0..20 {
             test.write(if round % 3 == 0 { &["+a", "+b"] } else { &["+c"] });
             let _ = test.hub.catch_up(&test.history, 5).unwrap();
-            let mut ready = Vec::new();
-            test.hub.take_ready(&mut ready);
-            messages.push(format!("{ready:?}"));
             messages.extend(test.drain(streams[round % 5]));
         }
         messages

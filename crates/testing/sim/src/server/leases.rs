@@ -186,7 +186,7 @@ impl Live {
 
     fn begin_round(&mut self, leader: &Leader, env: &mut Env) {
         let (lessor, now) = (self.machine().lessor(), self.local(env));
-        let mut round = self.rounds.expiry.begin_round(leader, &mut lock(&lessor), now);
+        let mut round = self.rounds.expiry.begin_round(leader, &lessor, now);
         for (id, rest) in mem::take(&mut round.due.checkpoints) {
             env.mark(Mark::LeaseCheckpointed);
             self.propose_checkpoint(round.term, id, rest, env);

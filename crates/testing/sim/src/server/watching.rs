@@ -1,10 +1,11 @@
 //! Clients that watch.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use mvcc::Reader;
-use mvcc::watch::{Body, Limits, Message, StreamId, WatchSpec};
+use mvcc::watch::{Body, Limits, Message, Queue, StreamId, Taken, WatchSpec};
 use prost::Message as _;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
@@ -38,10 +39,10 @@ pub(super) fn stage(reader: &Reader, env: &Env) -> WatchStage {
 }
 
 impl Live {
-    fn open_stream(&mut self, env: &mut Env) -> StreamId {
+    fn open_stream(&mut self, queue: Arc<Queue>, env: &mut Env) -> StreamId {
         let every = Duration::from_micros(env.swarm.progress_us);
         let revision = self.reader.current_revision();
-        let id = self.watch.open_stream(revision, self.local(env), every);
+        let id = self.watch.open_stream(queue, revision, self.local(env), every);
         self.wake(Actor::Watch, env);
         id
     }
@@ -56,6 +57,9 @@ pub(super) struct Watcher {
     /// The next revision that it needs; 0 before the watch has begun.
     pub(super) next: i64,
     at: Option<(Life, StreamId)>,
+    queue: Arc<Queue>,
+    /// Whether the hub has still to learn that the queue has room. As in a server, the hub goes on meanwhile.
+    needs_resume: bool,
     last_node: u64,
     /// Events of a response whose last fragment has not arrived yet.
     fragments: Vec<WatchEvent>,
@@ -82,6 +86,8 @@ impl Watcher {
             may_fragment: rng.percent(50),
             next: i64::from(rng.percent(50)),
             at: None,
+            queue: Arc::new(Queue::new(Arc::default())),
+            needs_resume: false,
             last_node: 0,
             fragments: Vec::new(),
         }
@@ -214,9 +220,10 @@ impl World {
             return Ok(());
         }
         let mut messages = VecDeque::new();
-        for _ in 0..8 {
-            messages.extend(live.watch.hub.poll(stream));
+        if watcher.needs_resume {
+            live.watch.hub.resume(stream);
         }
+        watcher.needs_resume = watcher.queue.take(8, &mut messages, None) == Taken::NeedsResume;
         for message in messages {
             if watcher.take(&message, env)? {
                 live.watch.close_stream(stream);
@@ -246,7 +253,9 @@ impl World {
             Ok(spec) => spec,
             Err(refusal) => return Ok(broken("watch: nobody is refused", refusal.to_string())?),
         };
-        let stream = live.open_stream(env);
+        watcher.queue = Arc::new(Queue::new(Arc::default()));
+        watcher.needs_resume = false;
+        let stream = live.open_stream(Arc::clone(&watcher.queue), env);
         live.watch.hub.create(stream, &spec, live.reader.current_revision());
         if watcher.last_node != 0 && watcher.last_node != id {
             env.mark(Mark::WatchResumedElsewhere);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{
-    AuthUserChangePasswordRequest, AuthenticateRequest, DeleteRangeRequest, LeaseGrantRequest,
-    LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    AuthRoleAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest, DeleteRangeRequest,
+    LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
 };
 use proto::v3electionpb::{
     CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest,
@@ -474,5 +474,55 @@ async fn lock_and_campaign_fail_as_soon_as_their_lease_ends() {
         tokio::time::timeout(Duration::from_secs(30), ended).await.unwrap(),
         ["Unknown mutex: session is expired", "Unknown election: session is expired"]
     );
+    server.member.stop().await;
+}
+
+/// The change is proposed just before the call's next step, which therefore has the auth revision from before it.
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_and_waiting_calls_go_on_when_a_role_is_added_at_that_moment() {
+    let server = Server::start().await;
+    let [root, user] = unconnected::guard(&server.services, &[(Type::Readwrite, "w/", "w0")]).await;
+    let locks = || LockClient::new(server.services.clone());
+    let lock = |lease| by(&user, LockRequest { name: "w".into(), lease });
+    let until_keys = async |count: usize| {
+        let all = RangeRequest { key: "w/".into(), range_end: "w0".into(), ..Default::default() };
+        let mut kv = KvClient::new(server.services.clone());
+        let looking = async {
+            while kv.range(by(&root, all.clone())).await.unwrap().into_inner().kvs.len() != count {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), looking).await.expect("the keys are right");
+    };
+    let add_role = async |name: String| {
+        let add = by(&root, AuthRoleAddRequest { name });
+        AuthClient::new(server.services.clone()).role_add(add).await.unwrap();
+    };
+    for round in 0..10 {
+        let (_, held) = tokio::join!(biased; add_role(format!("a{round}")), async {
+            locks().lock(lock(0x1234)).await
+        });
+        let key = held.unwrap().into_inner().key;
+        let mut waiting = Box::pin(async {
+            if round % 2 == 0 {
+                locks().lock(lock(0xff)).await.map(drop)
+            } else {
+                let campaign = CampaignRequest { name: "w".into(), lease: 0xff, value: "v".into() };
+                server.election().campaign(by(&user, campaign)).await.map(drop)
+            }
+        });
+        tokio::select! {
+            ended = &mut waiting => panic!("{ended:?}"),
+            () = until_keys(2) => {}
+        }
+        // Let the call take its place: until then, a task of its own would delete the key.
+        assert!(tokio::time::timeout(Duration::from_millis(20), &mut waiting).await.is_err());
+        tokio::join!(biased; add_role(format!("b{round}")), async { drop(waiting) });
+        until_keys(1).await;
+        let (_, unlocked) = tokio::join!(biased; add_role(format!("c{round}")), async {
+            locks().unlock(by(&user, UnlockRequest { key })).await
+        });
+        unlocked.unwrap();
+    }
     server.member.stop().await;
 }

@@ -42,8 +42,8 @@ use super::audit::Audited;
 use super::{error, not_found};
 use crate::grpc;
 use crate::observe::audit::Class;
-use crate::state::v2::users::UsersError;
 use crate::state::v2::{V2State, now};
+use crate::state::v2::users::UsersError;
 use crate::state::{Proposal, Server};
 use body::BodyError;
 pub(super) use over_v3::OverV3;
@@ -158,8 +158,7 @@ impl Api<'_> {
     /// Executes a request: reads here, everything else through the log.
     async fn execute(self, request: V2Request) -> Result<Arc<Event>, Failure> {
         if matches!(request.method.as_str(), "GET" | "HEAD") {
-            let mut v2 = self.v2.lock();
-            return Ok(Arc::new(v2.store.get(&request.path, request.recursive, now())?));
+            return Ok(Arc::new(self.v2.get(&request.path, request.recursive)?));
         }
         let proposal = Proposal::of_v2_client(Op::V2(Box::new(request)));
         let proposed = self.server.raft.propose(proposal).await;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use v2store::AUTH;
 
-use super::{Api, Code, Error, Failure, V2Request, now};
+use super::{Api, Code, Error, Failure, V2Request};
 use crate::state::v2::record::{Directory, Record};
 use crate::state::v2::users::UsersOverV3;
 
@@ -39,7 +39,7 @@ pub(super) fn names(api: Api<'_>, directory: Directory) -> Result<Vec<String>, F
     if let Some(users) = UsersOverV3::new(&api.server.raft, &api.server.storage) {
         return Ok(users.names(directory)?);
     }
-    let event = match api.v2.lock().store.get(&directory.path(), false, now()) {
+    let event = match api.v2.get(&directory.path(), false) {
         Err(error) if error.code == Code::KeyNotFound => return Ok(Vec::new()),
         found => found?,
     };

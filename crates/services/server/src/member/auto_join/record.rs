@@ -78,13 +78,13 @@ pub(super) fn write(config: &Config, record: &Record) -> Result<(), StartError> 
 
 impl RecordLock {
     pub(super) fn write_removed(&self, config: &Config) -> Result<(), StartError> {
-        let _guard = self.0.lock();
+        let _guard = self.0.lock_for_long();
         write(config, &Record::REMOVED)
     }
 
     /// Deletes the record of finished work. A member can learn of its removal while it finishes, and its next start needs that record.
     pub(super) fn clear_unless_removed(&self, config: &Config) -> Result<(), StartError> {
-        let _guard = self.0.lock();
+        let _guard = self.0.lock_for_long();
         if read(config)? == Some(Record::REMOVED) { Ok(()) } else { clear(config) }
     }
 }

@@ -77,7 +77,7 @@ impl HistoryFiles {
 
     /// Makes the current content durable. Blocks.
     pub(super) fn save(&self) -> Result<(), String> {
-        let mut saved = self.saved.lock();
+        let mut saved = self.saved.lock_for_long();
         let (ids, state) = self.content.borrow().clone();
         if ids != saved.0 {
             self.write(BackupHistory, serde_json::json!(ids).to_string().as_bytes())?;
