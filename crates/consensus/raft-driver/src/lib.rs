@@ -45,7 +45,7 @@ use raft::{
 use forwarded::Forwarded;
 pub use limits::{Limits, RESTART_BYTES};
 use proposed::Proposed;
-use retention::{LogCompaction, Retention};
+use retention::Retention;
 
 /// The state and the settings that a replica starts with.
 pub struct Setup {
@@ -167,7 +167,7 @@ pub enum Input {
     NotSent(Message),
     /// That member's process seems to be gone. See [`Core::report_gone`].
     Gone(NodeId),
-    /// The entries of an [`Effect::Fetch`], or none if they cannot be read. Comes once for each.
+    /// The entries of an [`Effect::Fetch`], or none if the follower is to get a snapshot. Comes once for each.
     Fetched(Fetch, Vec<Entry>),
     /// The message for an [`Effect::SendSnapshot`] is complete. Report it before [`Input::SnapshotSent`]; otherwise this member
     /// keeps more entries for the receiver than necessary.
@@ -194,8 +194,8 @@ pub enum Effect {
     /// Send the database to a member that needs compacted entries. The caller first replaces the snapshot in the message by the
     /// metadata and the membership document of the state that it sends. Report the end with [`Input::SnapshotSent`].
     SendSnapshot(Message),
-    /// Read entries from the WAL, and return them with [`Input::Fetched`].
-    Fetch(Fetch),
+    /// Decide whether a follower gets these entries from the WAL, and return them with [`Input::Fetched`].
+    Fetch(Lacked),
     /// Replace the content of the state machine by that of a received snapshot, before applying later entries. The log already
     /// has a durable record of the snapshot.
     Install(Snapshot),
@@ -222,6 +222,19 @@ pub enum Effect {
     Rejected(StepError),
     /// The status has changed.
     Status(Status),
+}
+
+/// Entries that a follower lacks, and that are not in memory.
+#[derive(Debug, Clone, Copy)]
+pub struct Lacked {
+    /// The next part of them.
+    pub fetch: Fetch,
+    /// The number of all entries that the follower lacks.
+    pub count: u64,
+    /// Whether the leader has promised them to this follower: they are catch-up entries, or the follower has responded ever since they were.
+    pub is_kept: bool,
+    /// Whether the follower was sent a snapshot last, and did not take it.
+    pub has_snapshot_failed: bool,
 }
 
 /// Committed entries for the state machine.
@@ -280,6 +293,8 @@ pub struct Replica {
     status: Status,
     /// Number of snapshots that are being sent to each member.
     transfers: BTreeMap<NodeId, u32>,
+    /// See [`Lacked::has_snapshot_failed`].
+    failed_transfers: BTreeSet<NodeId>,
     retention: Retention,
     limits: Limits,
     /// Memory of the writes that were handed out and are not durable yet.
@@ -325,6 +340,7 @@ impl Replica {
             proposed: Proposed::default(),
             status: Status::default(),
             transfers: BTreeMap::new(),
+            failed_transfers: BTreeSet::new(),
             retention: Retention::new(setup.election_ticks, setup.compactable),
             limits,
             unwritten_bytes: 0,
@@ -341,11 +357,6 @@ impl Replica {
     /// Says whether the WAL may lose an entry soon after it is applied. More entries then stay in memory.
     pub fn set_wal_purged_early(&mut self, is_early: bool) {
         self.retention.is_wal_purged_early = is_early;
-    }
-
-    /// Says after which entry a follower should catch up from the WAL, even if a raft snapshot covers what it lacks.
-    pub fn set_wal_serves_after(&mut self, after: LogIndex) {
-        self.retention.wal_serves_after = after;
     }
 
     /// Returns the last entry up to which the raft snapshots allow compaction.
@@ -378,7 +389,7 @@ impl Replica {
             Input::Tick => {
                 self.retention.tick(&self.core);
                 self.core.tick();
-                self.compact_log();
+                self.evict_entries();
             }
             Input::Propose(proposal) => self.propose(proposal, effects),
             Input::ProposeAsLeader(term, proposal) if self.leader_term() != Some(term) => {
@@ -400,7 +411,7 @@ impl Replica {
             Input::Persisted(append) => self.persisted(append, effects),
             Input::Applied(done) => {
                 self.core.applied(done);
-                self.compact_log();
+                self.evict_entries();
             }
             Input::ConfChangeApplied { index, change } => {
                 effects.push(Effect::ConfState(self.core.apply_conf_change_at(index, &change)));
@@ -457,6 +468,12 @@ impl Replica {
     #[must_use]
     pub fn leader_term(&self) -> Option<Term> {
         self.core.is_leader().then(|| self.core.term())
+    }
+
+    /// Returns the index of the last entry in the log, even if it is not durable yet.
+    #[must_use]
+    pub fn last_index(&self) -> LogIndex {
+        self.core.last_index()
     }
 
     /// Returns the current conf state.
@@ -626,13 +643,21 @@ impl Replica {
     ) {
         // Fails if a newer snapshot was taken or received meanwhile. That one serves as well.
         let _ = self.core.storage_mut().create_snapshot(index, Some(conf_state), data);
-        self.retention.snapshot_taken(compact);
-        self.compact_log();
+        self.retention.snapshot_taken(compact, &self.core);
+        self.evict_entries();
     }
 
     fn snapshot_sent(&mut self, to: NodeId, is_taken: bool) {
         if is_taken {
+            self.failed_transfers.remove(&to);
             self.retention.catches_up(to);
+        } else {
+            self.failed_transfers.insert(to);
+        }
+        if is_taken && self.core.is_leader() {
+            // etcd updates its applied index only when it applies an entry. Until then, it refuses all requests as "too many". If raft
+            // drops this entry, leadership is being transferred, and the next leader appends one.
+            let _ = self.core.propose(Bytes::new());
         }
         if let Some(others) = self.transfers.remove(&to).and_then(|count| count.checked_sub(1))
             && others > 0
@@ -646,36 +671,35 @@ impl Replica {
     }
 
     fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
-        if entries.is_empty() {
-            // Fails if the entry was compacted meanwhile, which has the same effect.
-            let _ = self.core.storage_mut().compact(fetch.first);
-        } else {
+        if !entries.is_empty() {
+            self.failed_transfers.remove(&fetch.to);
+            self.retention.hold(fetch.to, fetch.first.prev());
             self.retention.catches_up(fetch.to);
         }
         self.core.fetched(fetch, entries);
     }
 
-    /// Removes the entries that [`Retention`] does not keep.
-    fn compact_log(&mut self) {
-        let Some(LogCompaction { compact, evict }) =
-            self.retention.due_compaction(&self.core, &self.limits)
-        else {
-            return;
-        };
+    /// Removes the entries from memory that [`Retention`] does not keep there.
+    fn evict_entries(&mut self) {
+        let Some(evict) = self.retention.due_eviction(&self.core, &self.limits) else { return };
         let (applied, conf_state) = (self.core.applied_index(), self.core.conf_state());
         let storage = self.core.storage_mut();
         if storage.snapshot_index() < evict {
             // The log needs a snapshot that covers the removed entries. Its data is added when it is sent.
             let _ = storage.create_snapshot(applied, Some(conf_state), Bytes::new());
         }
-        // One of the two may have nothing to remove.
+        // Fails only for entries beyond the log, and applied entries are in it.
         let _ = storage.evict(evict);
-        let _ = storage.compact(compact);
     }
 
     fn carry_out(&mut self, ready: Ready, effects: &mut Vec<Effect>) {
         let Ready { soft_state: _, read_states, messages, append, apply, fetches } = ready;
-        effects.extend(fetches.into_iter().map(Effect::Fetch));
+        for fetch in fetches {
+            let count = self.core.last_index().0.saturating_sub(fetch.first.prev().0);
+            let is_kept = fetch.first > self.retention.kept_after(fetch.to);
+            let has_snapshot_failed = self.failed_transfers.contains(&fetch.to);
+            effects.push(Effect::Fetch(Lacked { fetch, count, is_kept, has_snapshot_failed }));
+        }
         for message in &messages {
             if matches!(message.body, Body::Snapshot(_)) {
                 // The snapshot is made later, from the state at that time. It includes at least the entries applied now.

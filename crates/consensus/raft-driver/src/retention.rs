@@ -1,14 +1,14 @@
-//! Decides which entries stay in the raft log, for which followers, and which of them stay in memory.
+//! Decides which entries a leader keeps for which followers, and which entries stay in memory.
 //!
-//! If a follower needs an entry that the leader has compacted, the leader sends it the whole database. That takes seconds or
+//! If a follower does not get the entries that it lacks, the leader sends it the whole database. That takes seconds or
 //! minutes, while clients continue to write. The leader must therefore keep the entries after the state that it sends.
 //! Otherwise the follower would need another database as soon as it has installed this one, and would never catch up.
 //!
 //! ```text
-//!    compacted    │    kept for the follower       │   kept for every follower: the catch-up entries
-//!  ───────────────┼────────────────────────────────┼─────────────────────────────────────────────────► log
-//!          the state that was sent,         the index that a raft snapshot
-//!          later the follower's own log     allows to compact up to
+//!   perhaps in the WAL │    kept for the follower       │   kept for every follower: the catch-up entries
+//!  ────────────────────┼────────────────────────────────┼─────────────────────────────────────────────────► log
+//!               the state that was sent,         the index that a raft snapshot
+//!               later the follower's own log     allows to compact up to
 //! ```
 //!
 //! The leader keeps the entries that a follower lacks
@@ -17,19 +17,18 @@
 //!   entries from the WAL, because a link that is saturated delays its responses;
 //! - and as long as it hears from the follower, whatever made the follower fall behind.
 //!
-//! If several followers lack entries, the one that is furthest behind decides. A transfer that fails ends the first case: the
-//! follower needs another database, and the entries after that one. Nothing is kept for a follower that was removed or whose next
-//! entry is already compacted, and nothing for any follower when leadership ends.
+//! A transfer that fails ends the first case: the follower needs another database, and the entries after that one. Nothing is kept for a
+//! follower that was removed or is absent, and nothing for any follower when leadership ends.
 //!
-//! An absent follower holds nothing. But the entries that the WAL has anyway stay in the log, evicted, as far as sending them is cheaper
-//! than sending the database ([`Retention::wal_serves_after`]). That costs no memory, and every member does it.
+//! Older entries stay in the log too, but only their terms. When a follower asks for them, the caller decides between the WAL and a
+//! snapshot ([`crate::Effect::Fetch`]).
 //!
 //! Memory is only a cache. Entries beyond its limits are evicted, and read from the WAL for a follower that needs them. The WAL keeps
 //! them as far as its disk allows ([`Retention::needed_after`]). A WAL that is purged early may keep almost none, so memory then holds
 //! the last `Limits::spare_bytes_without_wal` instead. Every member does that, because any may lead when an absent follower returns.
 //!
 //! Invariants
-//! - entries that are not applied are never compacted or evicted;
+//! - entries that are not applied are never evicted;
 //! - applied entries take at most [`Limits::needed_bytes`] of memory, even if followers lack more.
 //!
 //! Upstream: `snapshot` in server/etcdserver/server.go (3.6), which compacts nothing while it sends a database, and for 30 s
@@ -45,7 +44,7 @@ use crate::Limits;
 /// default timeout of a second, this is etcd's delay of 30 s.
 pub(crate) const RESTART_TIMEOUTS: u64 = 30;
 
-/// Decides how far the log may be compacted. Time is counted in ticks.
+/// See the [module's documentation](self). Time is counted in ticks.
 #[derive(Debug)]
 pub(crate) struct Retention {
     now: u64,
@@ -56,17 +55,8 @@ pub(crate) struct Retention {
     kept_until: BTreeMap<NodeId, u64>,
     /// Whether the WAL may lose an entry soon after it is applied.
     pub(crate) is_wal_purged_early: bool,
-    /// The entries after this one stay in the log, because a follower should get them from the WAL.
-    pub(crate) wal_serves_after: LogIndex,
-}
-
-/// Log entries to remove.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct LogCompaction {
-    /// The last entry to remove from the log.
-    pub(crate) compact: LogIndex,
-    /// The last entry to remove from memory. Not before `compact`.
-    pub(crate) evict: LogIndex,
+    /// For each follower that is kept more than the catch-up entries: the entry after which it is kept all.
+    held_after: BTreeMap<NodeId, LogIndex>,
 }
 
 impl Retention {
@@ -77,7 +67,7 @@ impl Retention {
             compactable,
             kept_until: BTreeMap::new(),
             is_wal_purged_early: false,
-            wal_serves_after: LogIndex(u64::MAX),
+            held_after: BTreeMap::new(),
         }
     }
 
@@ -92,6 +82,9 @@ impl Retention {
                 self.keep_for(id, self.election_ticks);
             }
         }
+        if !self.held_after.is_empty() {
+            self.held_after = self.kept_followers(core).collect();
+        }
     }
 
     /// Records that a follower has received the database, or is sent entries from the WAL.
@@ -100,8 +93,21 @@ impl Retention {
     }
 
     /// Records that a raft snapshot allows compaction up to `last`.
-    pub(crate) fn snapshot_taken(&mut self, last: LogIndex) {
+    pub(crate) fn snapshot_taken(&mut self, last: LogIndex, core: &Core<MemoryStorage>) {
+        self.held_after = self.kept_followers(core).collect();
         self.compactable = self.compactable.max(last);
+    }
+
+    /// Keeps the entries after this one for a follower that has begun to get them.
+    pub(crate) fn hold(&mut self, follower: NodeId, after: LogIndex) {
+        self.held_after.insert(follower, after.min(self.kept_after(follower)));
+    }
+
+    /// Returns the entry after which all are kept for a follower.
+    pub(crate) fn kept_after(&self, follower: NodeId) -> LogIndex {
+        self.held_after
+            .get(&follower)
+            .map_or(self.compactable, |after| self.compactable.min(*after))
     }
 
     fn keep_for(&mut self, follower: NodeId, ticks: u64) {
@@ -109,12 +115,12 @@ impl Retention {
         *until = (*until).max(self.now + ticks);
     }
 
-    /// Returns the entries to remove now, if there are any.
-    pub(crate) fn due_compaction(
+    /// Returns the last entry to remove from memory now, if there is one.
+    pub(crate) fn due_eviction(
         &self,
         core: &Core<MemoryStorage>,
         limits: &Limits,
-    ) -> Option<LogCompaction> {
+    ) -> Option<LogIndex> {
         let spare_bytes = if self.is_wal_purged_early {
             limits.spare_bytes_without_wal()
         } else {
@@ -122,46 +128,42 @@ impl Retention {
         };
         let storage = core.storage();
         let size_bytes = storage.size_bytes();
-        // The first entry goes in any case, so that a new member gets a snapshot.
-        let unserved = self.compactable.min(self.wal_serves_after.max(LogIndex(1)));
-        if unserved < storage.first_index()
-            && self.compactable < storage.first_in_memory()
-            && size_bytes <= spare_bytes
-        {
+        let (applied, first) = (core.applied_index(), storage.first_in_memory());
+        // The first entry goes in any case, so that the caller decides what a member with an empty log gets.
+        let least = applied.min(LogIndex(1));
+        if self.compactable.max(least) < first && size_bytes <= spare_bytes {
             return None;
         }
-        let applied = core.applied_index();
-        let not_lacked = |first| self.lacked_after(core, first).fold(applied, LogIndex::min);
-        let mut evict = self.compactable.min(not_lacked(storage.first_index()));
-        let compact = evict.min(unserved);
+        let lacked_after = || self.kept_followers(core).map(|(_, after)| after);
+        let mut evict =
+            lacked_after().fold(self.compactable.min(applied), LogIndex::min).max(least);
         // Remove a quarter at once, so that the log is not searched again with every new entry.
         if size_bytes > spare_bytes {
-            let not_lacked = not_lacked(storage.first_in_memory());
+            let in_memory = lacked_after().filter(|after| after.next() >= first);
+            let not_lacked = in_memory.fold(applied, LogIndex::min);
             evict = evict.max(storage.excess(spare_bytes / 4 * 3, not_lacked));
         }
         if size_bytes > limits.needed_bytes && storage.excess(limits.needed_bytes, applied) > evict
         {
             evict = storage.excess(limits.needed_bytes / 4 * 3, applied);
         }
-        (compact >= storage.first_index() || evict >= storage.first_in_memory())
-            .then_some(LogCompaction { compact, evict })
+        (evict >= first).then_some(evict)
     }
 
     /// Returns the entry after which the follower that is furthest behind needs the log, if entries are kept for any.
     pub(crate) fn needed_after(&self, core: &Core<MemoryStorage>) -> Option<LogIndex> {
-        self.lacked_after(core, core.storage().first_index()).min()
+        self.kept_followers(core).map(|(_, after)| after).min()
     }
 
-    /// Returns the last entry of each follower that entries are kept for, and that needs none before `first`.
-    fn lacked_after(
+    /// Returns the followers for which all entries that they lack are kept, each with its last entry.
+    fn kept_followers(
         &self,
         core: &Core<MemoryStorage>,
-        first: LogIndex,
-    ) -> impl Iterator<Item = LogIndex> {
+    ) -> impl Iterator<Item = (NodeId, LogIndex)> {
         core.progress()
             .filter(move |&(id, progress)| id != core.id() && self.keeps_entries_for(id, progress))
-            .map(|(_, progress)| progress.replicates_after())
-            .filter(move |held| held.next() >= first)
+            .map(|(id, progress)| (id, progress.replicates_after()))
+            .filter(|&(id, after)| after >= self.kept_after(id))
     }
 
     /// Whether entries are kept for a follower: it has responded within an election timeout, or is getting the database.

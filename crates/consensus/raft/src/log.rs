@@ -76,6 +76,10 @@ impl<S: Storage> RaftLog<S> {
         self.unstable.first_index().unwrap_or_else(|| self.storage.first_index())
     }
 
+    pub(crate) fn first_in_memory(&self) -> LogIndex {
+        self.unstable.first_index().unwrap_or_else(|| self.storage.first_in_memory())
+    }
+
     pub(crate) fn last_index(&self) -> LogIndex {
         self.unstable.last_index().unwrap_or_else(|| self.storage.last_index())
     }

@@ -51,6 +51,11 @@ pub trait Storage {
     /// Returns the first index that is not compacted.
     fn first_index(&self) -> LogIndex;
 
+    /// Returns the first entry that is in memory, or would be.
+    fn first_in_memory(&self) -> LogIndex {
+        self.first_index()
+    }
+
     /// Returns the index of the last entry.
     fn last_index(&self) -> LogIndex;
 
@@ -107,11 +112,6 @@ impl MemoryStorage {
     /// Returns the approximate memory that the entries take, in bytes.
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
-    }
-
-    /// Returns the first entry that is in memory, or would be.
-    pub fn first_in_memory(&self) -> LogIndex {
-        self.before.index.next()
     }
 
     /// Returns the last entry to evict so that the remaining ones take at most `bytes`, but never an entry after
@@ -310,6 +310,10 @@ impl Storage for MemoryStorage {
 
     fn first_index(&self) -> LogIndex {
         self.compacted.index.next()
+    }
+
+    fn first_in_memory(&self) -> LogIndex {
+        self.before.index.next()
     }
 
     fn last_index(&self) -> LogIndex {

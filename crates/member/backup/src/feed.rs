@@ -120,8 +120,9 @@ impl Tap {
         }
     }
 
-    /// Queues the batch, unless the machine has skipped entries of it.
+    /// Queues the applied part of the batch, unless the machine has skipped entries of it.
     pub fn batch_applied(&mut self, machine: &Machine) {
+        self.batch.truncate(self.applied);
         if machine.is_suspended() && self.feed.is_open() {
             self.batch.clear();
             self.feed.lock().interruption.get_or_insert("the database is damaged");

@@ -205,7 +205,7 @@ fn answer_to_follower(member: &mut Member, index: u64) -> Body {
                     messages
                 } else if let Effect::SendSnapshot(message) = effect {
                     vec![message]
-                } else if let Effect::Fetch(fetch) = effect {
+                } else if let Effect::Fetch(raft_driver::Lacked { fetch, .. }) = effect {
                     let range = (fetch.first.0, fetch.last.index.0);
                     let read = member.wal.entry_reader().read(range, fetch.last.term.0, 1).unwrap();
                     let entries = read.into_iter().map(raft::codec::entry_from_proto);
@@ -454,7 +454,6 @@ fn follower_gets_entries_from_before_the_raft_snapshot_after_a_restart() {
     write_log(&disk, "a", 10, 10);
     testing::take_snapshot(open(dirs(&disk), &options(false)).unwrap(), entries(8));
     let mut member = open(dirs(&disk), &options(false)).unwrap();
-    member.replica.set_wal_serves_after(LogIndex(4));
     let Body::Append { entries, .. } = answer_to_follower(&mut member, 5) else {
         panic!("the WAL has the older entries")
     };

@@ -11,7 +11,8 @@
 //! then gather in the raft log, whose own limits stop the leader's appends and the clients' proposals.
 //!
 //! A request that takes the database over its quota is answered when the NOSPACE alarm stands, as in etcd (`over_quota`).
-//! The stage proposes the alarm itself. A follower lets its compactions finish first (`near_quota`). The stage also watches the free space
+//! The stage proposes the alarm itself, but not while it catches up (`catch_up`). A follower lets its compactions finish first
+//! (`near_quota`). The stage also watches the free space
 //! (`disk_space`), and knows the alarms that were raised for that (`space_alarms`). A damaged database is replaced (`repair`).
 
 mod catch_up;
@@ -42,6 +43,8 @@ use crate::commit::{AfterCommit, Job, Refused};
 use crate::defrag::{DefragPolicy, Scheduler, Stepped};
 use crate::pace::Pace;
 use crate::{Environment, Volumes, compaction};
+use catch_up::CatchUp;
+pub use catch_up::{CaughtUp, CaughtUpFrom};
 use disk_space::DiskSpace;
 use over_quota::OverQuota;
 use repair::Repair;
@@ -53,6 +56,13 @@ const SCATTERED_DELETIONS_MAX: u64 = 4096;
 /// Requests of callers and of other stages. `W` is the caller who waits for an answer.
 #[derive(Debug)]
 pub enum Request<W> {
+    /// This member has a leader again, or has found that it is far behind.
+    Connected {
+        /// The last entry in its own log.
+        last: LogIndex,
+        /// The leader's commit index.
+        commit: LogIndex,
+    },
     /// The committer has finished a commit.
     JobEnded,
     /// The committer has found no space for a commit, or a damaged page.
@@ -236,8 +246,7 @@ pub struct ApplyStage<W> {
     /// Whether the storage version may still differ from the cluster version.
     is_migration_due: bool,
     over_quota: Option<OverQuota>,
-    /// The last entry that this process has applied while a NOSPACE alarm was active.
-    last_entry_under_alarm: u64,
+    catch_up: CatchUp,
     disk_space: DiskSpace,
     repair: Repair,
 }
@@ -258,8 +267,9 @@ impl<W> ApplyStage<W> {
         volumes.plan_snapshot(disk_space::file_bytes(&machine.snapshot()));
         let alarms =
             SpaceAlarms::load(Arc::clone(&member_dir), machine.writer().consistent().index);
-        let stage = Self {
-            last_entry_under_alarm: 0,
+        machine.enforce_quota(false);
+        Self {
+            catch_up: CatchUp::Starting,
             bytes_before_compaction: machine.database().reader().used_when_committed(),
             backend: machine.database().reader(),
             repair: Repair::new(&mut machine, member_dir, wal),
@@ -288,9 +298,7 @@ impl<W> ApplyStage<W> {
             is_snapshot_wanted: false,
             is_migration_due: true,
             over_quota: None,
-        };
-        stage.report_catch_up_limits();
-        stage
+        }
     }
 
     /// Replaces the default sizes of a defragmentation's steps.
@@ -320,9 +328,8 @@ impl<W> ApplyStage<W> {
         self.check_damage(env, output)?;
         let Some(order) = self.next_order() else { return self.replay(env, output) };
         match order {
-            Order::Apply(mut batch) => {
-                let rest = batch.entries.split_off(self.entries_until_check(&batch.entries));
-                self.apply(batch.entries, Source::Raft, env, output)?;
+            Order::Apply(batch) => {
+                let rest = self.apply(batch.entries, Source::Raft, env, output)?;
                 if rest.is_empty() {
                     output.inputs.push(Input::Applied(batch.done));
                 } else {
@@ -385,6 +392,7 @@ impl<W> ApplyStage<W> {
         output: &mut Output<W>,
     ) -> Result<(), machine::Fatal> {
         match request {
+            Request::Connected { last, commit } => self.connected(last, commit, env),
             // The next job is started by the due work.
             Request::JobEnded => {
                 self.saved_snapshot = self.last_snapshot;
@@ -416,45 +424,40 @@ impl<W> ApplyStage<W> {
             Request::SnapshotAbove(index) => {
                 self.is_snapshot_wanted |= self.last_snapshot <= index.0
             }
-            Request::Defragment(waiter) => self.defrag.request(waiter),
+            Request::Defragment(waiter) => self.defrag.request(Some(waiter)),
             Request::HurryDefrag => self.defrag.is_hurried = true,
             Request::DefragStepped(stepped) => {
                 let pause = self.pace.pause_after(stepped.took, self.machine.applied(), env.now());
                 self.defrag.step_ended(*stepped, pause, env.now());
             }
             Request::CompactionStepped(stepped) => self.compaction_stepped(*stepped, env)?,
-            Request::SetQuota(quota) => {
-                self.machine.set_quota(quota);
-                self.report_catch_up_limits();
-            }
+            Request::SetQuota(quota) => self.machine.set_quota(quota),
             Request::SendSnapshot(message) => self.receivers.push(message),
         }
         Ok(())
     }
 
-    /// Applies a batch of entries.
+    /// Applies a batch of entries, until the stage has to wait for a commit or a compaction. Returns the rest.
     fn apply(
         &mut self,
         entries: Vec<raft_driver::Committed>,
         source: Source,
         env: &mut impl Environment,
         output: &mut Output<W>,
-    ) -> Result<(), machine::Fatal> {
+    ) -> Result<Vec<raft_driver::Committed>, machine::Fatal> {
         env.batch_begins(&entries);
         output.answers.reserve(entries.len());
         let now = env.now();
         let mut begin = now;
         let mut last = LogIndex::ZERO;
-        for committed in entries {
+        let mut entries = entries.into_iter();
+        while let Some(committed) = entries.next() {
             last = committed.entry.index;
             let data = committed.entry.data.clone();
             self.disk_space.count_entry(data.len());
             let entry = to_machine(committed)?;
             env.entry_begins(&entry, &self.machine);
             let alarms_before = self.machine.alarms().list(AlarmType::Nospace.into());
-            if !alarms_before.is_empty() {
-                self.last_entry_under_alarm = last.0;
-            }
             let applied = self.apply_or_skip(&entry, now, env, output)?;
             let end = env.now();
             env.entry_applied(&entry, &applied, &self.machine, end.saturating_sub(begin));
@@ -463,56 +466,76 @@ impl<W> ApplyStage<W> {
                 self.disk_space.alarms.applied(last.0, data.clone(), &alarms_before);
                 self.disk_space.report(env);
             }
-            output.events.extend(applied.events);
-            let mut alarm = None;
-            for effect in applied.effects {
-                match effect {
-                    Effect::ConfChange(_) if source == Source::Replay => {}
-                    Effect::ConfChange(change) => output.inputs.push(conf_change(last, &change)?),
-                    Effect::RaiseAlarm(request) => alarm = Some(request),
-                    Effect::EmptyEntry => self.count_leases(entry.term, env),
-                    Effect::Compact(compaction) => {
-                        tracing::info!(revision = compaction.revision(), "compact tree index");
-                        if !self.compactions.has_pages_to_free() {
-                            self.bytes_before_compaction = self.backend.used_when_committed();
-                        }
-                        self.compactions.push(compaction);
-                        // etcd commits at once, so that a crash goes on with the compaction.
-                        self.is_commit_wanted = true;
-                    }
-                    Effect::Snapshot => self.is_snapshot_wanted = true,
-                    Effect::ClusterVersion { .. } => self.is_migration_due = true,
-                    // The environment has followed these changes.
-                    Effect::Auth(_)
-                    | Effect::Peer(_)
-                    | Effect::RepeatedPromotion { .. }
-                    | Effect::SelfRemoved
-                    | Effect::V2Changed => {}
-                }
-            }
-            let request_id = applied.request_id;
-            let outcome = applied.outcome.filter(|_| request_id != 0);
-            let outcome = outcome.map(|outcome| match outcome {
-                Ok(machine::Answer { revision, .. }) if applied.is_response_cut => {
-                    Err(machine::RequestError::ResponseTooLarge { revision })
-                }
-                outcome => outcome,
-            });
-            let answer = outcome.map(|outcome| Answer { request_id, data, outcome });
-            match alarm {
-                Some(alarm) => {
-                    env.over_quota();
-                    self.raise_alarm(alarm, answer, env, output);
-                }
-                None => output.answers.extend(answer),
+            self.carry_out(&entry, data, applied, source, env, output)?;
+            self.end_replay_if_done(env);
+            // After each entry, because its size says nothing: a put of 50 bytes that keeps its value can write a megabyte.
+            if entries.len() > 0 && (self.is_backlog_full() || self.is_out_of_room()) {
+                break;
             }
         }
         env.batch_applied(&self.machine);
-        self.report_catch_up_limits();
         self.release_over_quota(output);
         self.set_download_waits(false, env);
         self.check_space_if_due(begin, env);
         self.want_snapshot_if_due(last.0);
+        Ok(entries.collect())
+    }
+
+    /// Carries out the effects of an applied entry, and passes on its events and its answer.
+    fn carry_out(
+        &mut self,
+        entry: &machine::Committed,
+        data: Bytes,
+        applied: machine::Applied,
+        source: Source,
+        env: &mut impl Environment,
+        output: &mut Output<W>,
+    ) -> Result<(), machine::Fatal> {
+        output.events.extend(applied.events);
+        let mut alarm = None;
+        for effect in applied.effects {
+            match effect {
+                Effect::ConfChange(_) if source == Source::Replay => {}
+                Effect::ConfChange(change) => {
+                    output.inputs.push(conf_change(LogIndex(entry.index), &change)?);
+                }
+                Effect::RaiseAlarm(request) => alarm = Some(request),
+                Effect::EmptyEntry => self.count_leases(entry.term, env),
+                Effect::Compact(compaction) => {
+                    tracing::info!(revision = compaction.revision(), "compact tree index");
+                    if !self.compactions.has_pages_to_free() {
+                        self.bytes_before_compaction = self.backend.used_when_committed();
+                    }
+                    self.compactions.push(compaction);
+                    // etcd commits at once, so that a crash goes on with the compaction.
+                    self.is_commit_wanted = true;
+                }
+                Effect::Snapshot => self.is_snapshot_wanted = true,
+                Effect::ClusterVersion { .. } => self.is_migration_due = true,
+                // The environment has followed these changes.
+                Effect::Auth(_)
+                | Effect::Peer(_)
+                | Effect::RepeatedPromotion { .. }
+                | Effect::SelfRemoved
+                | Effect::V2Changed => {}
+            }
+        }
+        let request_id = applied.request_id;
+        let outcome = applied.outcome.filter(|_| request_id != 0);
+        let outcome = outcome.map(|outcome| match outcome {
+            Ok(machine::Answer { revision, .. }) if applied.is_response_cut => {
+                Err(machine::RequestError::ResponseTooLarge { revision })
+            }
+            outcome => outcome,
+        });
+        let answer = outcome.map(|outcome| Answer { request_id, data, outcome });
+        match alarm {
+            Some(alarm) => {
+                env.over_quota();
+                self.raise_alarm(alarm, answer, env, output);
+            }
+            None => output.answers.extend(answer),
+        }
         Ok(())
     }
 

@@ -177,6 +177,8 @@ enum Phase<W> {
 pub(crate) struct Scheduler<W> {
     pub(crate) policy: DefragPolicy,
     phase: Phase<W>,
+    /// Whether another defragmentation is to follow the running one.
+    is_requested: bool,
     /// Callers of the next defragmentation. The running one may have copied rows that were compacted before they asked.
     waiting: Vec<W>,
     retired: Vec<RetiredFile>,
@@ -197,6 +199,7 @@ impl<W> Scheduler<W> {
         Self {
             policy: DefragPolicy::default(),
             phase: Phase::Idle,
+            is_requested: false,
             waiting: Vec::new(),
             retired: Vec::new(),
             has_step: false,
@@ -207,16 +210,19 @@ impl<W> Scheduler<W> {
         }
     }
 
-    pub(crate) fn request(&mut self, waiter: W) {
-        self.waiting.push(waiter);
+    /// Asks for a defragmentation. There is no waiter if the member itself asks.
+    pub(crate) fn request(&mut self, waiter: Option<W>) {
+        self.is_requested = true;
+        self.waiting.extend(waiter);
+    }
+
+    pub(crate) fn is_requested_or_running(&self) -> bool {
+        self.is_requested || !matches!(self.phase, Phase::Idle)
     }
 
     /// Returns true if nothing is requested, running or left to release.
     pub(crate) fn is_idle(&self) -> bool {
-        matches!(self.phase, Phase::Idle)
-            && self.waiting.is_empty()
-            && self.retired.is_empty()
-            && !self.has_step
+        !self.is_requested_or_running() && self.retired.is_empty() && !self.has_step
     }
 
     /// Returns whether a copy or a replaced file takes disk space that is soon free again.
@@ -244,9 +250,10 @@ impl<W> Scheduler<W> {
 
     /// Starts a requested defragmentation. `compactions` are the revisions of the first and the last unfinished compaction.
     pub(crate) fn advance(&mut self, compactions: Option<(i64, i64)>) {
-        if matches!(self.phase, Phase::Idle) && self.waiting.is_empty() {
+        if !self.is_requested_or_running() {
             self.is_hurried = false;
         } else if matches!(self.phase, Phase::Idle) {
+            self.is_requested = false;
             let last = compactions.map_or(0, |(_, last)| last);
             self.phase = Phase::Compacting(last, mem::take(&mut self.waiting));
         }
@@ -346,6 +353,7 @@ impl<W> Scheduler<W> {
                 run.waiters
             }
         };
+        self.is_requested = true;
         self.waiting.extend(waiters);
     }
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use machine::Machine;
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
 
+use crate::apply::CaughtUp;
+use crate::catch_up::{Follower, Reason};
 use crate::defrag::Cancellation;
 use crate::stall::Stage;
 
@@ -54,6 +56,14 @@ pub trait Environment {
     /// The next segment should be made ready ([`wal::Preallocator`]).
     fn segment_wanted(&mut self) {}
 
+    /// Returns what this member knows about another, for the choice between entries and a snapshot.
+    fn follower(&self, _id: NodeId) -> Follower {
+        Follower::default()
+    }
+
+    /// A follower will get the database instead of the entries that it lacks.
+    fn snapshot_chosen(&mut self, _lacked: &raft_driver::Lacked, _reason: Reason) {}
+
     /// Entries for a follower cannot be read from the WAL, so it will get the database.
     fn fetch_failed(&mut self, _fetch: &raft::Fetch, _error: &dyn std::error::Error) {}
 
@@ -65,7 +75,7 @@ pub trait Environment {
 
     // The state machine.
 
-    /// These committed entries are about to be applied.
+    /// These committed entries are about to be applied. The batch may end early; the rest then begins the next one.
     fn batch_begins(&mut self, _entries: &[raft_driver::Committed]) {}
 
     /// An entry is about to be applied.
@@ -94,6 +104,12 @@ pub trait Environment {
 
     /// All entries up to [`Machine::applied`] are applied, and not answered yet.
     fn batch_applied(&mut self, _machine: &Machine) {}
+
+    /// This member has applied the entries that it had missed.
+    fn caught_up(&mut self, _how: &CaughtUp) {}
+
+    /// The quota applies from now on, or does not apply while this member catches up. It does not apply at the start.
+    fn quota_enforced(&mut self, _is_enforced: bool) {}
 
     /// A request took the database over its quota.
     fn over_quota(&mut self) {}

@@ -24,7 +24,8 @@
 //! when watchers get their events, [`compaction`] and [`defrag`] divide their work into steps, [`pace`] has the pauses between the steps
 //! of all background work, and [`stall`] decides when a disk counts as stalled.
 //!
-//! [`WalReader`] reads old entries for followers, [`heal`] replaces a damaged WAL, and [`space`] has the budget of disk space.
+//! [`WalReader`] reads old entries for followers, if [`catch_up`] prefers them to a snapshot.
+//! [`heal`] replaces a damaged WAL, and [`space`] has the budget of disk space.
 //! [`authority`] decides when a leader may renew and expire leases, and [`expiry`] is the loop that revokes them.
 //!
 //! Time, request ids and records of what happened go through [`Environment`], an argument of each call. Nothing here reads a
@@ -41,6 +42,7 @@
 mod admission;
 pub mod apply;
 pub mod authority;
+pub mod catch_up;
 pub mod commit;
 pub mod compaction;
 pub mod defrag;

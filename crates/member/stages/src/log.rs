@@ -57,8 +57,6 @@ pub struct LogFiles {
     pub segments_max: usize,
     /// Size of the segments that may stay for a follower, in addition to twice the size of the database.
     pub held_bytes: u64,
-    /// Whether a follower that was absent gets entries from the WAL beyond the catch-up entries, if that is cheaper than the database.
-    pub extends_catch_up: bool,
     /// Measures the free space.
     pub volumes: Volumes,
     /// The directory of the raft snapshots.

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use proto::walpb;
-use raft::{Append, LogIndex, Message, Role, StepError};
+use raft::{Append, Body, LogIndex, Message, NodeId, Role, StepError, Term};
 use raft_driver::{Replica, Status};
 
 use crate::admission::{Admission, LARGE_BYTES, proposal_bytes};
@@ -49,6 +49,9 @@ use crate::{Authority, Environment, Volumes};
 
 /// Election timeouts for which forwarded proposals wait for a leader. After that, their clients are about to give up.
 const LEADER_WAIT_TIMEOUTS: u32 = 5;
+
+/// A follower that lacks more committed entries than this has been away, even if it has not noticed. etcd would send it a snapshot.
+const MISSED_ENTRIES_MAX: u64 = 5000;
 
 /// Input of the node loop. `W` is a caller who waits for the end of a commit or a defragmentation.
 #[derive(Debug)]
@@ -99,7 +102,7 @@ pub enum Effect<W> {
     /// For the log writer, once it does not run inline.
     Log(LogWork),
     /// For the [WAL reader](crate::WalReader).
-    Fetch(raft::Fetch),
+    Fetch(raft_driver::Lacked),
     /// For the apply stage, once it does not run inline.
     Apply(Order<W>),
     /// Run the log writer and the apply stage on the workers from now on. They hold work already.
@@ -145,6 +148,8 @@ pub struct NodeLoop<W> {
     ticker: Ticker,
     election: Duration,
     election_ticks: u32,
+    /// The term of the leader whose commit index the apply stage was told; zero after a time without a leader.
+    connected_term: Term,
     /// Ticks since raft last took proposals.
     leaderless_ticks: u32,
     handover: Handover,
@@ -175,7 +180,7 @@ impl<W> NodeLoop<W> {
     /// Starts a member, with both stages inline.
     #[must_use]
     pub fn new(
-        mut replica: Replica,
+        replica: Replica,
         log: LogWriter,
         apply: ApplyStage<W>,
         heartbeat: Duration,
@@ -184,7 +189,6 @@ impl<W> NodeLoop<W> {
     ) -> Self {
         let election_ticks = election.as_nanos() / heartbeat.as_nanos().max(1);
         let election_ticks = u32::try_from(election_ticks).unwrap_or(u32::MAX);
-        replica.set_wal_serves_after(LogIndex(log.volumes().wal_serves_after()));
         Self {
             recorded_snapshot: replica.compactable(),
             replica,
@@ -194,6 +198,7 @@ impl<W> NodeLoop<W> {
             ticker: Ticker::new(heartbeat, now),
             election,
             election_ticks,
+            connected_term: Term::ZERO,
             leaderless_ticks: 0,
             handover: Handover::new(election_ticks),
             admission: Admission::default(),
@@ -230,12 +235,8 @@ impl<W> NodeLoop<W> {
 
     /// Takes an input. What follows comes out of [`NodeLoop::step`].
     pub fn take(&mut self, input: Input<W>) {
-        if let Input::Replica(raft_driver::Input::Received(Message {
-            body: raft::Body::Snapshot(snapshot),
-            ..
-        })) = &input
-        {
-            self.order(Order::Request(apply::Request::Offered(snapshot.clone())));
+        if let Input::Replica(raft_driver::Input::Received(message)) = &input {
+            self.tell_apply_stage(message);
         }
         match input {
             Input::Replica(input @ raft_driver::Input::Persisted(_)) => {
@@ -259,6 +260,20 @@ impl<W> NodeLoop<W> {
             }
             Input::ApplyEnded => self.has_ended = true,
             Input::Stop => self.order(Order::Stop),
+        }
+    }
+
+    /// Tells the apply stage what it needs to know of a message, before raft acts on it.
+    fn tell_apply_stage(&mut self, message: &Message) {
+        if let Body::Snapshot(snapshot) = &message.body {
+            self.order(Order::Request(apply::Request::Offered(snapshot.clone())));
+        }
+        if let Body::Append { commit, .. } = message.body {
+            let last = self.replica.last_index();
+            if message.term > self.connected_term || commit.0 > last.0 + MISSED_ENTRIES_MAX {
+                self.connected_term = message.term;
+                self.order(Order::Request(apply::Request::Connected { last, commit }));
+            }
         }
     }
 
@@ -351,7 +366,6 @@ impl<W> NodeLoop<W> {
         // First, so that the heartbeats of this tick carry the request.
         self.renew_authority(now);
         self.replica.set_wal_purged_early(self.volumes.is_wal_purged_early());
-        self.replica.set_wal_serves_after(LogIndex(self.volumes.wal_serves_after()));
         for _ in 0..ticks.count {
             self.replica.handle(raft_driver::Input::Tick, &mut self.wanted);
         }
@@ -391,6 +405,9 @@ impl<W> NodeLoop<W> {
     fn change_status(&mut self, status: Status, now: impl Fn() -> Duration) {
         let before = mem::replace(&mut self.status, status);
         self.effects.push(Effect::Status(status));
+        if status.leader == NodeId::NONE {
+            self.connected_term = Term::ZERO;
+        }
         let leader_term = |status: Status| (status.role == Role::Leader).then_some(status.term);
         let (led, leads) = (leader_term(before), leader_term(status));
         if led != leads && led.is_some() {
@@ -398,6 +415,8 @@ impl<W> NodeLoop<W> {
         }
         if led != leads && leads.is_some() {
             self.order(Order::Leadership(leads));
+            let last = self.replica.last_index();
+            self.order(Order::Request(apply::Request::Connected { last, commit: last }));
             self.renew_authority(now());
         }
         if before.reads_locally != status.reads_locally {

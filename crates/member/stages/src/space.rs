@@ -109,10 +109,6 @@ struct Reported {
     old_segments: AtomicU64,
     wal_unused_bytes: AtomicU64,
     is_wal_purged_early: AtomicBool,
-    wal_serves_after: AtomicU64,
-    catch_up_after: AtomicU64,
-    /// 0 if there is no quota.
-    quota_bytes: AtomicU64,
     wal_waits: AtomicBool,
     commit_waits: AtomicBool,
     download_waits: AtomicBool,
@@ -186,25 +182,6 @@ impl Volumes {
 
     pub(crate) fn set_wal_purged_early(&self, is_early: bool) {
         self.reported.is_wal_purged_early.store(is_early, Ordering::Relaxed);
-    }
-
-    /// Returns the entry after which a follower should catch up from the WAL, by the reports of the log writer and the apply stage.
-    pub(crate) fn wal_serves_after(&self) -> u64 {
-        let Reported { wal_serves_after, catch_up_after, .. } = &*self.reported;
-        wal_serves_after.load(Ordering::Relaxed).max(catch_up_after.load(Ordering::Relaxed))
-    }
-
-    pub(crate) fn limit_catch_up(&self, after: u64, quota_bytes: Option<u64>) {
-        self.reported.catch_up_after.store(after, Ordering::Relaxed);
-        self.reported.quota_bytes.store(quota_bytes.unwrap_or(0), Ordering::Relaxed);
-    }
-
-    pub(crate) fn quota_bytes(&self) -> Option<u64> {
-        Some(self.reported.quota_bytes.load(Ordering::Relaxed)).filter(|bytes| *bytes > 0)
-    }
-
-    pub(crate) fn set_wal_serves_after(&self, index: u64) {
-        self.reported.wal_serves_after.store(index, Ordering::Relaxed);
     }
 
     pub(crate) fn set_wal_unused(&self, bytes: u64) {

@@ -17,6 +17,8 @@ pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 /// The id of the member that a stream request is addressed to.
 pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
+/// The sender limits its memory and raises no alarm while it replays entries, so a leader may send it many. Only retcd sends this.
+pub(crate) const SAFE_REPLAY: HeaderName = HeaderName::from_static("x-retcd-safe-replay");
 
 /// Oldest cluster version that this member supports; the same for all versions 3.x.
 const OLDEST_CLUSTER: MajorMinor = MajorMinor { major: 3, minor: 0 };
@@ -71,6 +73,7 @@ impl Identity {
         if let Ok(version) = HeaderValue::from_str(&self.server_version) {
             headers.insert(SERVER_VERSION, version);
         }
+        headers.insert(SAFE_REPLAY, HeaderValue::from_static("1"));
         headers
     }
 

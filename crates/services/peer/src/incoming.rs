@@ -169,7 +169,10 @@ impl Incoming {
             return Err(AskError::NoStreams);
         }
         match head.status {
-            StatusCode::OK => Ok(stream),
+            StatusCode::OK => {
+                self.status.note_headers(&head.headers);
+                Ok(stream)
+            }
             StatusCode::GONE => Err(AskError::Removed),
             StatusCode::NOT_FOUND => Err(AskError::Unknown),
             StatusCode::PRECONDITION_FAILED => {

@@ -532,6 +532,12 @@ impl Transport {
         self.read().peers.get(&id)?.active_since()
     }
 
+    /// Returns whether the peer has said that it limits its memory and raises no alarm while it replays entries.
+    #[must_use]
+    pub fn replays_safely(&self, id: u64) -> bool {
+        self.read().peers.get(&id).is_some_and(|peer| peer.status.replays_safely())
+    }
+
     /// Returns the last two times at which all streams from the peer were lost, the newer one first.
     #[must_use]
     pub fn losses(&self, id: u64) -> [Option<Instant>; 2] {

@@ -219,6 +219,10 @@ async fn post_checked(transport: &Transport, request: Request) -> Result<Respons
     transport.check_caller(request.headers())?;
     transport.check_connected()?;
     transport.note_caller(request.headers());
+    let caller = text(request.headers(), &SERVER_FROM).and_then(parse_id);
+    if let Some(peer) = caller.and_then(|id| transport.peer(id)) {
+        peer.status.note_headers(request.headers());
+    }
     let Shared { room, sizes, .. } = &*transport.shared;
     let bytes =
         read_body(request.into_body(), room, sizes.message_bytes).await.map_err(|error| {

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use locks::{Mutex, MutexGuard};
 
+use super::headers::SAFE_REPLAY;
 use super::metrics::PeerFigures;
 
 /// The state of the channels to a peer.
@@ -28,6 +29,8 @@ struct State {
     active_since: Option<Instant>,
     /// The last two times at which all streams were lost, the newer one first.
     losses: [Option<Instant>; 2],
+    /// Whether the peer's last headers had [`SAFE_REPLAY`].
+    replays_safely: bool,
 }
 
 /// A change of the channels.
@@ -94,6 +97,16 @@ impl Status {
 
     pub(crate) fn losses(&self) -> [Option<Instant>; 2] {
         self.lock().losses
+    }
+
+    pub(crate) fn replays_safely(&self) -> bool {
+        self.lock().replays_safely
+    }
+
+    /// Records the headers of a stream or a POST from the peer. Call it before their messages are delivered: the peer may have restarted
+    /// with another program.
+    pub(crate) fn note_headers(&self, headers: &http::HeaderMap) {
+        self.lock().replays_safely = headers.contains_key(SAFE_REPLAY);
     }
 
     /// Records that this member begins to read a stream.

@@ -74,6 +74,8 @@ impl Options {
 #[derive(Debug)]
 pub struct Machine {
     pub(crate) options: Options,
+    /// See [`Machine::enforce_quota`].
+    pub(crate) is_quota_enforced: bool,
     pub(crate) writer: Writer,
     pub(crate) suspended: Option<Box<Suspended>>,
     pub(crate) backend: backend::Reader,
@@ -99,6 +101,11 @@ impl Machine {
     /// Replaces the quota. It decides only about responses and alarms, not about what an entry writes.
     pub fn set_quota(&mut self, quota: Quota) {
         self.options.quota = quota;
+    }
+
+    /// Says whether an entry over the quota gets an error and raises the alarm. At first it does.
+    pub fn enforce_quota(&mut self, is_enforced: bool) {
+        self.is_quota_enforced = is_enforced;
     }
 
     /// Returns the quota.
@@ -145,6 +152,7 @@ impl Machine {
         let machine = Self {
             options,
             writer,
+            is_quota_enforced: true,
             suspended: None,
             backend,
             store: restored.store,

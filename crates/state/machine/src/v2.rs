@@ -29,8 +29,8 @@ pub type V2Outcome = Result<Option<Arc<Event>>, v2store::Error>;
 
 /// The v2 store, shared by the machine (which changes it) and the services that read and watch it.
 ///
-/// The lock is held for one change, including a recursive deletion or an expiry of many keys. Reads and snapshots hold it only to find
-/// their node. No other lock is taken while it is held.
+/// The lock is held for one request of the log, including a recursive deletion or an expiry of many keys. Local reads and snapshots hold it
+/// only to find their node. No other lock is taken while it is held.
 #[derive(Clone, Debug)]
 pub struct SharedV2(Arc<Mutex<V2>>);
 
@@ -54,18 +54,10 @@ impl SharedV2 {
         self.0.lock()
     }
 
-    /// Like [`Store::get`]. `now` is the time since 1970.
-    ///
-    /// # Errors
-    /// There is no such node.
-    pub fn get(
-        &self,
-        path: &str,
-        is_recursive: bool,
-        now: Duration,
-    ) -> Result<Event, v2store::Error> {
-        let found = self.lock().store.look_up(path)?;
-        Ok(found.into_event(is_recursive, now))
+    /// Locks the store if it is free.
+    #[must_use]
+    pub fn try_lock(&self) -> Option<MutexGuard<'_, V2>> {
+        self.0.try_lock()
     }
 
     /// Returns the store's document for a raft snapshot.
@@ -82,11 +74,10 @@ impl SharedV2 {
 
     /// Executes a request of a client.
     pub(crate) fn apply(&self, request: &Request, now: Duration) -> V2Outcome {
-        let now = self.lock().epoch + now;
-        if request.method == "QGET" {
-            return Ok(Some(Arc::new(self.get(&request.path, request.recursive, now)?)));
-        }
-        execute(&mut self.lock().store, request, now)
+        // Client threads do not block on this lock: see `server::state::v2`.
+        let mut v2 = self.0.lock_for_long();
+        let now = v2.epoch + now;
+        execute(&mut v2.store, request, now)
     }
 
     /// Records that a member was added, changed or removed, which the membership already shows.

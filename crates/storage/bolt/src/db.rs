@@ -234,7 +234,7 @@ impl Db {
             if options.sync {
                 // The newest meta may be in the page cache only, if the process that wrote it was killed before the
                 // sync. The next commit overwrites pages of the state before it, so the meta must be on disk first.
-                file.io("sync", file.file.sync_data())?;
+                make_metas_durable(&file, metas)?;
             }
             writer = Some(Box::new(Writer { allocator, place, file_bytes, older: Vec::new() }));
         }
@@ -572,6 +572,23 @@ fn read_metas(file: &NamedFile) -> Result<[Option<Meta>; 2], Error> {
         page_size *= 2;
     }
     Ok([None, None])
+}
+
+/// Returns when the disk has these metas. A sync is not enough: after a failed sync, Linux keeps the unwritten page in its cache and
+/// marks it as clean. The pages of a commit are synced before its meta is written, so only a meta can be lost in that way.
+fn make_metas_durable(file: &NamedFile, metas: [Option<Meta>; 2]) -> Result<(), Error> {
+    file.io("sync", file.file.sync_data())?;
+    for (place, meta) in (0..).zip(metas) {
+        let Some(meta) = meta else { continue };
+        let (mut page, offset) = (meta.encode_page(place), place * u64::from(meta.page_size));
+        // A page that cannot be read is written again too.
+        let read = file.file.read_from_disk(&mut page, offset);
+        if !read.is_ok_and(|len_bytes| Meta::parse(&page[..len_bytes]) == Some(meta)) {
+            file.io("write", file.file.write_at(&meta.encode_page(place), offset))?;
+            file.io("sync", file.file.sync_data())?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the valid meta with the highest transaction number, and its page.

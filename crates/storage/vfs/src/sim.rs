@@ -7,6 +7,9 @@
 //!                      durable ──► survives a crash; each other sector and name may survive or be lost
 //! ```
 //!
+//! A sync fails as on Linux: its changes stay in the page cache, also for the next process, and no later sync writes them. Only
+//! [`File::read_from_disk`] and a crash show that they are lost.
+//!
 //! The whole disk is a plain value behind one lock. It uses no clock and no random numbers except those of the caller, so the
 //! same calls give the same disk. Copies share their blocks, so that a test can examine hundreds of thousands of crashes.
 //!
@@ -565,6 +568,16 @@ impl File for SimFile {
         let mut inner = self.handle.live()?;
         inner.check_fault(FaultKind::Read, &self.name)?;
         Ok(inner.state.file(self.handle.node)?.written.read(buf, offset))
+    }
+
+    fn read_from_disk(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let mut inner = self.handle.live()?;
+        inner.check_fault(FaultKind::Read, &self.name)?;
+        let file = inner.state.file(self.handle.node)?;
+        if !file.has_lost {
+            return Ok(file.written.read(buf, offset));
+        }
+        Ok(file.written_back().read(buf, offset))
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {

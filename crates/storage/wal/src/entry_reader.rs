@@ -1,49 +1,50 @@
-//! Reads committed entries from a log that is in use, for a follower or a backup store that lacks them.
+//! Reads committed entries from a log that is in use: for a follower or a backup store that lacks them, or after a repair.
 //!
-//! The log also has entries that a later leader replaced. The caller knows the term of each committed entry, and raft never has two
-//! entries with the same index and term. So the reader skips all records but those with the next index and that term.
+//! The log also has entries that were never committed. The reader skips those that a later record [replaces](crate::rewinds). It also
+//! skips those with another term than the caller expects: a snapshot from the leader replaces entries without a record for each.
 //!
-//! A reader remembers where it stopped, so that it reads a long range only once. It never waits for the writer, and keeps no file open.
+//! A reader remembers where it stopped, so that a long range is not searched again. It never waits for the writer, and keeps no file open.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use locks::Mutex;
 use proto::{raftpb, walpb};
-use vfs::{Dir, OpenMode};
+use vfs::Dir;
 
 use crate::Error;
+use crate::cursor::{Bookmark, Cursor, Position};
 use crate::frame::kind;
 use crate::recover::{self, decode};
-use crate::segment::{self, Segment, SegmentName, SegmentReader};
+use crate::segment;
 
 /// Reads old entries from the log. See [`crate::Wal::entry_reader`].
 #[derive(Debug, Clone)]
 pub struct EntryReader {
     dir: Arc<dyn Dir>,
-    /// The index after the last entry that was read, and the position after its record.
-    last: Option<(u64, Position)>,
-    /// The same for the end of the log at [`EntryReader::skip_written`].
+    /// The index after the last entry that was read, and the place after its record.
+    last: Option<(u64, Bookmark)>,
+    /// The next index and the end of the log at [`EntryReader::skip_written`].
     skipped: Option<(u64, Position)>,
     tail: Tail,
 }
 
 /// The next index and the end of the log at its last sync. The lock is only held to copy or replace the value.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Tail(Arc<Mutex<Option<(u64, Position)>>>);
+#[derive(Debug, Clone)]
+pub(crate) struct Tail(Arc<Mutex<(u64, Position)>>);
 
 impl Tail {
-    pub(crate) fn set(&self, next_index: u64, position: Position) {
-        *self.0.lock() = Some((next_index, position));
+    pub(crate) fn new(next_index: u64, position: Position) -> Self {
+        Self(Arc::new(Mutex::new((next_index, position))))
     }
-}
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Position {
-    pub(crate) segment: SegmentName,
-    pub(crate) offset: u64,
-    /// The checksum of the records before.
-    pub(crate) chain: u32,
+    pub(crate) fn set(&self, next_index: u64, position: Position) {
+        *self.0.lock() = (next_index, position);
+    }
+
+    fn get(&self) -> (u64, Position) {
+        *self.0.lock()
+    }
 }
 
 impl EntryReader {
@@ -53,7 +54,17 @@ impl EntryReader {
 
     /// Makes the reading of later entries independent of the records that the log has now, which may be damaged.
     pub fn skip_written(&mut self) {
-        self.skipped = *self.tail.0.lock();
+        self.skipped = Some(self.tail.get());
+    }
+
+    /// Returns the number of segments from the one with this entry to the newest, or `None` if that segment was purged.
+    ///
+    /// # Errors
+    /// The directory cannot be listed.
+    pub fn segments_from(&self, index: u64) -> Result<Option<u64>, Error> {
+        let names = segment::list(&self.dir)?;
+        let first = names.iter().rposition(|name| name.index <= index);
+        Ok(first.map(|first| (names.len() - first) as u64))
     }
 
     /// Returns the entries of `term` from `first` to `last`, or fewer once they have `max_bytes`. They must be committed and durable.
@@ -66,43 +77,34 @@ impl EntryReader {
         term: u64,
         max_bytes: u64,
     ) -> Result<Vec<raftpb::Entry>, Error> {
-        let mut position = match self.last.take() {
-            Some((next, position)) if next == first => position,
+        let bookmark = match self.last.take() {
+            Some((next, bookmark)) if next == first => bookmark,
             Some(_) | None => {
-                let names = recover::select(&self.dir, &segment::list(&self.dir)?, first)?;
-                let segment = *names.first().ok_or_else(|| self.not_found(first))?;
-                let skipped = self
-                    .skipped
-                    .filter(|(next, position)| *next <= first && position.segment == segment);
-                skipped.map_or(Position { segment, offset: 0, chain: 0 }, |(_, position)| position)
+                let start = self.segment_start(first)?;
+                Bookmark::at(match self.skipped {
+                    Some((next, end)) if next <= first && end.segment == start.segment => end,
+                    Some(_) | None => start,
+                })
             }
         };
+        let mut cursor = Cursor::resume(&self.dir, bookmark, self.tail.get().1);
         let (mut entries, mut next, mut bytes) = (Vec::new(), first, 0);
-        loop {
-            let (segment, mut reader) = self.open(position)?;
-            while let Some(record) = reader
-                .next(&mut position.chain)
-                .map_err(|damage| damage.into_error(&segment, reader.offset()))?
-            {
-                if record.kind != kind::ENTRY {
-                    continue;
-                }
-                let entry: raftpb::Entry = decode(&record, &segment, "raftpb.Entry")?;
-                if (entry.index, entry.term) != (next, term) {
-                    continue;
-                }
-                entries.push(entry);
-                (next, bytes) = (next + 1, bytes + record.data.len() as u64);
-                if next > last || bytes >= max_bytes {
-                    self.last = Some((next, Position { offset: reader.offset(), ..position }));
-                    return Ok(entries);
-                }
+        while let Some((record, segment)) = cursor.next()? {
+            if record.kind != kind::ENTRY {
+                continue;
             }
-            let names = segment::list(&self.dir)?;
-            let following = names.into_iter().find(|name| name.seq > segment.name.seq);
-            position.segment = following.ok_or_else(|| self.not_found(next))?;
-            position.offset = 0;
+            let entry: raftpb::Entry = decode(&record, segment, "raftpb.Entry")?;
+            if (entry.index, entry.term) != (next, term) || cursor.is_replaced(next)? {
+                continue;
+            }
+            entries.push(entry);
+            (next, bytes) = (next + 1, bytes + record.data.len() as u64);
+            if next > last || bytes >= max_bytes {
+                self.last = Some((next, cursor.pause()));
+                return Ok(entries);
+            }
         }
+        Err(self.not_found(next))
     }
 
     /// Returns the entries from `first` to the committed entry `last`, as ranges with their terms. `first` may be that of a snapshot.
@@ -116,33 +118,29 @@ impl EntryReader {
         first: u64,
         (last, last_term): (u64, u64),
     ) -> Result<Vec<(RangeInclusive<u64>, u64)>, Error> {
-        let (mut terms, mut chain) = (Terms::default(), 0);
-        for name in recover::select(&self.dir, &segment::list(&self.dir)?, first)? {
-            let (segment, mut reader) = self.open(Position { segment: name, offset: 0, chain })?;
-            while let Some(record) = reader
-                .next(&mut chain)
-                .map_err(|damage| damage.into_error(&segment, reader.offset()))?
-            {
-                if record.kind == kind::SNAPSHOT {
-                    let snapshot: walpb::Snapshot = decode(&record, &segment, "walpb.Snapshot")?;
-                    terms.add_snapshot(snapshot.index, snapshot.term);
-                } else if record.kind == kind::ENTRY {
-                    let entry: raftpb::Entry = decode(&record, &segment, "raftpb.Entry")?;
-                    terms.add_entry(entry.index, entry.term);
-                    if (entry.index, entry.term) == (last, last_term) {
-                        return terms.since(first).ok_or_else(|| self.not_found(first));
-                    }
+        let bookmark = Bookmark::at(self.segment_start(first)?);
+        let mut cursor = Cursor::resume(&self.dir, bookmark, self.tail.get().1);
+        let mut terms = Terms::default();
+        while let Some((record, segment)) = cursor.next()? {
+            if record.kind == kind::SNAPSHOT {
+                let snapshot: walpb::Snapshot = decode(&record, segment, "walpb.Snapshot")?;
+                terms.add_snapshot(snapshot.index, snapshot.term);
+            } else if record.kind == kind::ENTRY {
+                let entry: raftpb::Entry = decode(&record, segment, "raftpb.Entry")?;
+                terms.add_entry(entry.index, entry.term);
+                if (entry.index, entry.term) == (last, last_term) && !cursor.is_replaced(last)? {
+                    return terms.since(first).ok_or_else(|| self.not_found(first));
                 }
             }
         }
         Err(self.not_found(last))
     }
 
-    fn open(&self, position: Position) -> Result<(Segment, SegmentReader), Error> {
-        let segment = recover::open_segment(&self.dir, position.segment, OpenMode::Read)?;
-        let reader = SegmentReader::from_offset(Arc::clone(&segment.file), position.offset)
-            .map_err(Error::read(&segment.path, "read length"))?;
-        Ok((segment, reader))
+    /// Returns the start of the segment from which to search for this entry.
+    fn segment_start(&self, index: u64) -> Result<Position, Error> {
+        let names = recover::select(&self.dir, &segment::list(&self.dir)?, index)?;
+        let segment = *names.first().ok_or_else(|| self.not_found(index))?;
+        Ok(Position { segment, offset: 0, chain: 0 })
     }
 
     fn not_found(&self, index: u64) -> Error {
@@ -207,6 +205,7 @@ impl Terms {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use vfs::OpenMode;
     use vfs::sim::SimDisk;
 
     use super::*;
@@ -223,6 +222,56 @@ mod tests {
         let entries = reader.read(range, term, max_bytes).unwrap();
         assert!(entries.iter().all(|entry| entry.term == term));
         entries.iter().map(|entry| entry.index).collect()
+    }
+
+    /// Returns a log like that after `--force-new-cluster`: it has discarded the entries from 4 on, and has written entries 4 to 6 again
+    /// in the current term. The data of the discarded entries begins with 7, and that of the others with 1.
+    fn forced_log(segment_bytes: u64, commit: u64) -> Wal {
+        let (dir, options) = (SimDisk::new().dir(), Options { segment_bytes });
+        let mut wal = Wal::create(&dir, "wal", Bytes::from_static(b"\x08\x01"), &options).unwrap();
+        let write_again = |wal: &mut Wal, term, indexes: RangeInclusive<u64>, commit| {
+            let data = Some(Bytes::from(vec![1; 50]));
+            let entry = |index| raftpb::Entry { term, index, data: data.clone(), r#type: 0 };
+            let entries: Vec<_> = indexes.map(entry).collect();
+            let hard_state = Some(raftpb::HardState { term, vote: 1, commit });
+            wal.append(&Batch { entries: &entries, hard_state }).unwrap();
+        };
+        write_again(&mut wal, 1, 1..=3, 3);
+        append(&mut wal, 1, 4..=4);
+        append(&mut wal, 2, 5..=12);
+        write_again(&mut wal, 2, 4..=6, commit);
+        wal
+    }
+
+    #[test]
+    fn entries_that_a_forced_start_has_discarded_are_not_read() {
+        // In one segment or in many; with a record of the new commit index, or before it is written.
+        for (segment_bytes, commit) in [(1 << 16, 6), (1 << 16, 3), (200, 6), (200, 3)] {
+            let wal = forced_log(segment_bytes, commit);
+            for (first, max_bytes) in [(4, u64::MAX), (4, 1), (5, u64::MAX), (6, 1)] {
+                let (mut reader, mut found) = (wal.entry_reader(), Vec::new());
+                while let next @ ..=6 = first + found.len() as u64 {
+                    found.extend(reader.read((next, 6), 2, max_bytes).unwrap());
+                }
+                assert!(found.iter().map(|entry| entry.index).eq(first..=6));
+                assert!(
+                    found.iter().all(|entry| entry.data.as_ref().unwrap()[0] == 1),
+                    "{found:?}"
+                );
+            }
+            assert_eq!(wal.entry_reader().terms(3, (5, 2)).unwrap(), [(3..=3, 1), (4..=5, 2)]);
+        }
+    }
+
+    #[test]
+    fn damage_after_the_commit_of_an_entry_does_not_prevent_reading_it() {
+        let mut wal = forced_log(1 << 16, 6);
+        let mut reader = wal.entry_reader();
+        let (_, end) = reader.tail.get();
+        append(&mut wal, 2, 7..=9);
+        let file = reader.dir.open(&end.segment.to_string(), OpenMode::ReadWrite).unwrap();
+        file.write_at(&[1; 64], end.offset).unwrap();
+        assert_eq!(read(&mut reader, (4, 6), 2, u64::MAX), [4, 5, 6]);
     }
 
     #[test]

@@ -20,6 +20,7 @@
 //! - after the last record of the last segment there are only zeros or the end of the file;
 //! - every segment but the last ends exactly after its last record, and was durable before the next one appeared;
 //! - all records before a sync marker were durable before it was written (module `marker`);
+//! - [`Wal::open`] returns only records that the disk has, even if an earlier process has left others in the page cache;
 //! - after a failed write or sync the log refuses everything ([`Error::Failed`]), because the content of the disk is unknown.
 //!
 //! This crate uses no threads, clock or random numbers, and accesses files only through `vfs`. It makes no raft
@@ -27,6 +28,7 @@
 //!
 //! Upstream: server/storage/wal and server/etcdserver/api/snap (3.5.30).
 
+mod cursor;
 mod entry_reader;
 mod error;
 mod frame;
@@ -40,6 +42,7 @@ mod prealloc;
 mod purging;
 mod records;
 mod recover;
+mod rewinds;
 mod scrub;
 mod segment;
 pub mod snap;

@@ -1,6 +1,7 @@
 //! The log's interface: create, open, append, cut, release.
 
 mod repair;
+mod resync;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use proto::{raftpb, walpb};
 use vfs::{Dir, OpenMode};
 
 pub use self::repair::Unrepaired;
-use crate::entry_reader::{Position, Tail};
+use crate::cursor::Position;
+use crate::entry_reader::Tail;
 use crate::frame::Encoder;
 use crate::prealloc::{Preallocator, Reserved};
 use crate::purging::purge_dir;
@@ -211,6 +213,8 @@ impl Wal {
         let file = rename_first_segment(&*dir, file, &reserved, &segment_name.to_string())
             .map_err(Error::io(&segment_path, "rename segment"))?;
         dir.sync().map_err(Error::io(&path, "sync directory"))?;
+        let end =
+            Position { segment: segment_name, offset: head.buffer.len() as u64, chain: head.chain };
         Ok(Wal {
             preallocator,
             dir,
@@ -230,7 +234,7 @@ impl Wal {
             is_unsynced: false,
             has_failed: false,
             scrubber: None,
-            tail: Tail::default(),
+            tail: Tail::new(1, end),
             needed: NeededSegments::default(),
         })
     }
@@ -238,8 +242,8 @@ impl Wal {
     /// Opens the log for appending and reads the records after `start` (the default value means from the
     /// beginning). Data after the last valid record is cut off, and reported in [`Recovered::repair`].
     ///
-    /// All records that were read are durable on return. If the previous process was killed, they may have been in
-    /// the page cache only, and the caller is about to act on them.
+    /// All records that were read are durable on return. If the previous process was killed, or its last sync has failed, they may
+    /// have been in the page cache only, and the caller is about to act on them.
     pub fn open(
         parent: &Arc<dyn Dir>,
         name: &str,
@@ -279,6 +283,7 @@ impl Wal {
         let mut reader = LogReader::new(segments.iter().cloned().collect());
         let content = Content::read(&mut reader, start, applied.copied())?;
         let (chain, found_nonce, hole) = (reader.chain, reader.nonce, reader.hole.take());
+        let last_marker = reader.last_marker;
         let (offset, torn) = reader.end();
         let Some(current) = segments.pop_back() else {
             let what = "no segment".to_owned();
@@ -292,6 +297,7 @@ impl Wal {
             });
         };
 
+        let end = Position { segment: current.name, offset, chain };
         let wal = Wal {
             preallocator: Preallocator::new(dir.clone(), options.segment_bytes),
             dir,
@@ -311,7 +317,7 @@ impl Wal {
             is_unsynced: false,
             has_failed: false,
             scrubber: None,
-            tail: Tail::default(),
+            tail: Tail::new(content.last_index.saturating_add(1), end),
             needed: NeededSegments::default(),
         };
         let recovered = Recovered {
@@ -323,7 +329,7 @@ impl Wal {
             snapshot_from_leader: content.snapshot_from_leader,
             repair: None,
         };
-        Ok((Unrepaired { wal, torn: torn.map(|torn| torn.what), hole }, recovered))
+        Ok((Unrepaired { wal, torn: torn.map(|torn| torn.what), hole, last_marker }, recovered))
     }
 
     /// Writes sync markers from now on, so that a later start can distinguish a hole from a torn write. Clients must not be able to

@@ -1,9 +1,8 @@
 //! Reads a log record by record, for tools that show it. Takes little memory, however long the log is.
 //!
-//! The log also has entries that a later leader replaced. To leave them out, [`Records::open`] reads the whole log once and
+//! The log also has entries that were [replaced](crate::rewinds). To leave them out, [`Records::open`] reads the whole log once and
 //! remembers where it went back to an earlier index.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use crate::Error;
 use crate::frame::kind;
 use crate::log::{Repair, open_dir};
 use crate::recover::{self, LogReader, corrupt, decode, open_segments};
+use crate::rewinds::Rewinds;
 use crate::segment::{self, Record, Segment};
 
 /// The records of a log, in order. After an error there are no more.
@@ -21,7 +21,8 @@ use crate::segment::{self, Record, Segment};
 pub struct Records {
     reader: LogReader,
     summary: Summary,
-    rewinds: Rewinds,
+    /// The place of an entry is its number, as in `entries`.
+    rewinds: Rewinds<u64>,
     /// Number of entries read so far, with the replaced ones.
     entries: u64,
     has_failed: bool,
@@ -30,7 +31,7 @@ pub struct Records {
 /// The content of a record.
 #[derive(Debug, Clone, PartialEq)]
 pub enum RecordContent {
-    /// An entry that no later leader replaced.
+    /// An entry that no later record replaces.
     Entry(raftpb::Entry),
     /// Term, vote and commit index.
     HardState(raftpb::HardState),
@@ -80,7 +81,7 @@ impl Records {
             match parse(&record, segment)? {
                 Some(RecordContent::Entry(entry)) => {
                     self.entries += 1;
-                    if !self.rewinds.replaced(self.entries, entry.index) {
+                    if !self.rewinds.replaces(&self.entries, entry.index) {
                         return Ok(Some(RecordContent::Entry(entry)));
                     }
                 }
@@ -135,7 +136,7 @@ fn parse(record: &Record, segment: &Segment) -> Result<Option<RecordContent>, Er
 }
 
 /// Reads the whole log. Stops at the first damage, which the caller will reach too.
-fn summarize(segments: Vec<Segment>) -> (Summary, Rewinds) {
+fn summarize(segments: Vec<Segment>) -> (Summary, Rewinds<u64>) {
     let file = segments.last().map(|segment| segment.path.clone()).unwrap_or_default();
     let mut summary = Summary::default();
     let mut rewinds = Rewinds::default();
@@ -148,9 +149,7 @@ fn summarize(segments: Vec<Segment>) -> (Summary, Rewinds) {
         match parse(&record, segment) {
             Ok(Some(RecordContent::Entry(entry))) => {
                 entries += 1;
-                if entries > 1 && entry.index <= summary.last_index {
-                    rewinds.add(entries, entry.index);
-                }
+                rewinds.note(entries, entry.index);
                 if entries == 1 {
                     summary.first_index = entry.index;
                 }
@@ -164,29 +163,6 @@ fn summarize(segments: Vec<Segment>) -> (Summary, Rewinds) {
     let (offset, torn) = reader.end();
     summary.torn = torn.map(|torn| Repair { file, offset, what: torn.what, copy: None });
     (summary, rewinds)
-}
-
-/// The places where the log goes back to an earlier index: all entries before them with that index or a higher one were replaced.
-///
-/// Numbers of entries and indexes both ascend. A place with a lower index makes earlier ones with higher indexes superfluous.
-#[derive(Debug, Default)]
-struct Rewinds(VecDeque<(u64, u64)>);
-
-impl Rewinds {
-    fn add(&mut self, entry_number: u64, index: u64) {
-        while self.0.back().is_some_and(|&(_, earlier)| earlier >= index) {
-            self.0.pop_back();
-        }
-        self.0.push_back((entry_number, index));
-    }
-
-    /// Whether an entry was replaced later. Must be asked in the order of the log.
-    fn replaced(&mut self, entry_number: u64, index: u64) -> bool {
-        while self.0.front().is_some_and(|&(place, _)| place <= entry_number) {
-            self.0.pop_front();
-        }
-        self.0.front().is_some_and(|&(_, from)| from <= index)
-    }
 }
 
 #[cfg(test)]

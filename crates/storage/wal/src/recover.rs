@@ -34,6 +34,8 @@ pub(crate) struct LogReader {
     pub(crate) chain: u32,
     /// The nonce of the current segment's sync markers.
     pub(crate) nonce: Option<u64>,
+    /// The offset of the current segment's last sync marker, or 0. The records before it were durable.
+    pub(crate) last_marker: u64,
     /// Whether the current segment's metadata record was read.
     has_head: bool,
     torn: Option<Torn>,
@@ -57,7 +59,7 @@ impl LogReader {
                 None => {
                     let reader = SegmentReader::new(segment.file.clone(), is_last)
                         .map_err(Error::read(&segment.path, "read length"))?;
-                    (self.nonce, self.has_head) = (None, false);
+                    (self.nonce, self.last_marker, self.has_head) = (None, 0, false);
                     self.reader.insert(reader)
                 }
             };
@@ -75,8 +77,10 @@ impl LogReader {
             }
             let torn = match read {
                 Ok(Some(record)) => {
-                    self.nonce =
-                        self.nonce.or_else(|| marker::decode(record.kind, &record.data, offset));
+                    if let Some(nonce) = marker::decode(record.kind, &record.data, offset) {
+                        self.nonce.get_or_insert(nonce);
+                        self.last_marker = offset;
+                    }
                     self.has_head |= record.kind == kind::METADATA;
                     return Ok(Some((record, segment)));
                 }
@@ -293,11 +297,11 @@ pub struct Scan {
 
 /// The fields of a `raftpb.Entry` that are quick to decode.
 #[derive(Message)]
-struct EntryHead {
+pub(crate) struct EntryHead {
     #[prost(uint64, tag = "2")]
     term: u64,
     #[prost(uint64, tag = "3")]
-    index: u64,
+    pub(crate) index: u64,
 }
 
 pub(crate) fn scan(reader: &mut LogReader) -> Result<Scan, Error> {

@@ -181,6 +181,15 @@ impl SegmentReader {
         Ok(SegmentReader { len_bytes: reader.len_bytes.min(limit), bypasses_cache: true, ..reader })
     }
 
+    /// Returns a reader of the frames in this range that bypasses the page cache.
+    pub(crate) fn from_disk(
+        file: Arc<dyn File>,
+        range: Range<u64>,
+    ) -> std::io::Result<SegmentReader> {
+        let reader = SegmentReader::for_scrubbing(file, range.end)?;
+        Ok(SegmentReader { offset: range.start.min(reader.len_bytes), ..reader })
+    }
+
     /// Like [`SegmentReader::next`], but reads the record again, past the page cache.
     pub(crate) fn reread(&mut self, chain: &mut u32) -> Result<Option<Record>, Damage> {
         self.len_bytes = self.file.len_bytes().map_err(Damage::Io)?.max(self.offset);

@@ -233,7 +233,6 @@ impl Solo {
             stages::Volumes::new(Arc::clone(&dirs.snap), &member.wal, member.backend.clone());
         let files = LogFiles {
             held_bytes: 0,
-            extends_catch_up: false,
             volumes: volumes.clone(),
             parent: dirs.wal_parent,
             name: dirs.wal_name,

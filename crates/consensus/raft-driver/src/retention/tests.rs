@@ -13,7 +13,7 @@ use raft::{
 };
 
 use super::RESTART_TIMEOUTS;
-use crate::{Effect, Input, Proposal, Replica, Setup};
+use crate::{Effect, Input, Lacked, Proposal, Replica, Setup};
 
 const ELECTION_TICKS: u32 = 10;
 
@@ -33,6 +33,8 @@ struct Group {
     requested_snapshots: Vec<Message>,
     /// Number of appends and bytes of entries that each member was sent.
     appended: BTreeMap<u64, (usize, usize)>,
+    /// Whether a follower also gets entries from the WAL that were not kept for it.
+    serves_all: bool,
     /// The leader's WAL.
     wal: BTreeMap<LogIndex, Entry>,
 }
@@ -46,6 +48,7 @@ impl Group {
             stalled: BTreeMap::new(),
             requested_snapshots: Vec::new(),
             appended: BTreeMap::new(),
+            serves_all: false,
             wal: BTreeMap::new(),
         };
         for id in 1..=3 {
@@ -83,9 +86,9 @@ impl Group {
     fn restart(&mut self, id: u64) {
         let storage = self.members[&id].core.storage();
         let mut entries = Vec::new();
-        if storage.last_index() >= storage.first_index() {
+        if storage.last_index() >= storage.first_in_memory() {
             let behind = storage.last_index().next();
-            storage.entries(storage.first_index(), behind, NO_LIMIT, &mut entries).unwrap();
+            storage.entries(storage.first_in_memory(), behind, NO_LIMIT, &mut entries).unwrap();
         }
         let snapshot = storage.snapshot().unwrap();
         let hard_state = storage.hard_state();
@@ -101,8 +104,8 @@ impl Group {
         self.members.get_mut(&LEADER).unwrap()
     }
 
-    fn first_index(&self) -> LogIndex {
-        self.leader().core.first_index()
+    fn first_in_memory(&self) -> LogIndex {
+        self.leader().core.storage().first_in_memory()
     }
 
     fn take_input(&mut self, id: u64, input: Input) {
@@ -154,8 +157,9 @@ impl Group {
                     }
                 }
                 Effect::SendSnapshot(message) => self.requested_snapshots.push(message),
-                Effect::Fetch(fetch) => {
-                    let entries = self.wal.get(&fetch.first).cloned().into_iter().collect();
+                Effect::Fetch(Lacked { fetch, is_kept, .. }) => {
+                    let entry = self.wal.get(&fetch.first).filter(|_| is_kept || self.serves_all);
+                    let entries = entry.cloned().into_iter().collect();
                     member.handle(Input::Fetched(fetch, entries), &mut more);
                 }
                 Effect::Rejected(error) => panic!("{id} refuses a message: {error}"),
@@ -269,7 +273,7 @@ impl Group {
     /// Asserts that only the catch-up entries are in memory.
     #[track_caller]
     fn assert_compacted(&self) {
-        let kept = self.leader().core.applied_index().since(self.first_index()) as u64 + 1;
+        let kept = self.leader().core.applied_index().since(self.first_in_memory()) as u64 + 1;
         assert_eq!(kept, CATCH_UP);
     }
 }
@@ -319,9 +323,9 @@ fn snapshot_that_is_made_late_keeps_only_entries_after_it() {
     let database = group.complete_snapshot(3);
     group.write(1);
     let Body::Snapshot(snapshot) = &database.body else { panic!("{database:?}") };
-    assert!(group.first_index() > LogIndex(snapshot.metadata.index.0 - CATCH_UP));
+    assert!(group.first_in_memory() > LogIndex(snapshot.metadata.index.0 - CATCH_UP));
     group.write(20 * CATCH_UP);
-    assert_eq!(group.first_index(), snapshot.metadata.index.next());
+    assert_eq!(group.first_in_memory(), snapshot.metadata.index.next());
     group.deliver_snapshot(database);
     group.assert_caught_up(3);
 }
@@ -680,43 +684,95 @@ fn leader_is_behind_the_quorum_only_if_the_others_commit_without_it() {
 }
 
 #[test]
-fn absent_follower_gets_the_entries_that_the_wal_serves_and_costs_no_memory() {
+fn absent_follower_can_get_older_entries_from_the_wal_and_costs_no_memory() {
     let mut group = Group::new();
-    let serve_after = |group: &mut Group, after| {
-        group.members.get_mut(&LEADER).unwrap().set_wal_serves_after(after)
-    };
-    serve_after(&mut group, LogIndex::ZERO);
+    group.serves_all = true;
     group.disconnected.insert(3);
     group.tick(3 * u64::from(ELECTION_TICKS));
     group.write(20 * CATCH_UP);
-    let core = &group.leader().core;
-    assert_eq!(core.applied_index().since(core.storage().first_in_memory()) as u64 + 1, CATCH_UP);
-    assert_eq!(group.first_index(), LogIndex(2), "a new member gets a snapshot");
+    group.assert_compacted();
+    assert_eq!(group.leader().needed_after(), Some(group.leader().last_index()));
     group.disconnected.remove(&3);
     group.assert_caught_up(3);
-
-    group.tick((RESTART_TIMEOUTS + 1) * u64::from(ELECTION_TICKS));
-    let purged = group.leader().core.commit().next();
-    serve_after(&mut group, purged);
-    group.fall_behind(3);
-    group.complete_snapshot(3);
 }
 
 #[test]
-fn log_follows_each_raft_snapshot_and_each_purge_of_the_wal() {
+fn follower_that_has_begun_to_get_older_entries_is_kept_the_rest() {
     let mut group = Group::new();
-    group.leader_mut().set_wal_serves_after(LogIndex::ZERO);
+    group.serves_all = true;
+    group.stalled.insert(3, VecDeque::new());
+    group.take_input(LEADER, Input::Unreachable(NodeId(3)));
+    group.fall_behind(3);
+    for append in group.stalled.insert(3, VecDeque::new()).unwrap() {
+        group.take_input(3, Input::Persisted(append));
+    }
+    group.tick(2);
+    group.write(4 * CATCH_UP);
+    assert!(group.leader().needed_after() < Some(group.leader().compactable()));
+    group.serves_all = false;
+    for append in group.stalled.remove(&3).unwrap() {
+        group.take_input(3, Input::Persisted(append));
+    }
+    group.assert_caught_up(3);
+}
+
+#[test]
+fn entries_that_are_kept_for_one_follower_are_not_promised_to_another() {
+    let mut group = Group::new();
+    let change = ConfChange {
+        id: 1,
+        kind: ConfChangeKind::AddLearnerNode,
+        node_id: NodeId(4),
+        context: Bytes::new(),
+    };
+    group.take_input(LEADER, Input::ProposeConfChange { request_id: 1, change });
+    group.start(4, group.setup(4));
+    group.assert_caught_up(4);
+    group.stalled.insert(4, VecDeque::new());
+    group.disconnected.insert(3);
+    group.tick(3 * u64::from(ELECTION_TICKS));
+    group.write(4 * CATCH_UP);
+    assert!(group.leader().retention.kept_after(NodeId(4)) < group.leader().compactable());
+    assert_eq!(group.leader().retention.kept_after(NodeId(3)), group.leader().compactable());
+}
+
+/// etcd serves no request between a snapshot and the next entry.
+#[test]
+fn snapshot_is_followed_by_an_entry_in_an_idle_cluster() {
+    let mut group = Group::new();
+    group.fall_behind(3);
+    let (database, index) = (group.complete_snapshot(3), group.leader().last_index());
+    group.take_input(3, Input::Received(database));
+    group.take_input(LEADER, Input::SnapshotSent { to: NodeId(3), is_taken: true });
+    group.assert_caught_up(3);
+    assert_eq!(group.members[&3].core.applied_index(), index.next());
+}
+
+#[test]
+fn late_acknowledgement_of_old_entries_starts_no_second_snapshot() {
+    let mut group = Group::new();
+    group.fall_behind(3);
+    let database = group.complete_snapshot(3);
+    let index = group.members[&3].last_index().next();
+    let body = Body::AppendResponse { index, rejection: None };
+    let late = Message { from: NodeId(3), to: NodeId(LEADER), term: database.term, body };
+    group.take_input(LEADER, Input::Received(late));
+    group.deliver_snapshot(database);
+    group.assert_caught_up(3);
+}
+
+#[test]
+fn memory_follows_each_raft_snapshot() {
+    let mut group = Group::new();
+    assert_eq!(group.first_in_memory(), LogIndex(2), "the caller decides about an empty log");
     group.write(3 * CATCH_UP);
     for more in 0..3 {
         (0..more).for_each(|_| group.put(Bytes::from_static(b"entry")));
         group.write(1);
-        let leader = group.leader();
-        assert_eq!(leader.core.applied_index().0 - CATCH_UP, leader.compactable().0);
-        assert_eq!(leader.core.storage().first_in_memory(), leader.compactable().next());
-    }
-    for purged in [2, 3, 9].map(LogIndex) {
-        group.leader_mut().set_wal_serves_after(purged);
-        group.tick(1);
-        assert_eq!(group.first_index(), purged.next());
+        assert_eq!(
+            group.leader().core.applied_index().0 - CATCH_UP,
+            group.leader().compactable().0
+        );
+        assert_eq!(group.first_in_memory(), group.leader().compactable().next());
     }
 }

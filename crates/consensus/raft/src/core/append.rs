@@ -164,11 +164,17 @@ impl<S: Storage> Core<S> {
         if !progress.maybe_update(index) && !is_probed {
             return Ok(());
         }
+        // Evicted entries do not count before the snapshot: the driver has just declined to read them.
+        let resumes_from = if progress.match_index >= progress.pending_snapshot {
+            self.log.first_index()
+        } else {
+            self.log.first_in_memory()
+        };
         match progress.state {
             ProgressState::Probe => progress.become_replicate(),
             ProgressState::Snapshot if progress.repair.is_some() => {}
             // It does not matter which snapshot the follower installed, or who sent it, as long as our log continues after it.
-            ProgressState::Snapshot if progress.match_index.next() >= self.log.first_index() => {
+            ProgressState::Snapshot if progress.match_index.next() >= resumes_from => {
                 trace!(
                     self.config.trace,
                     Debug,

@@ -5,6 +5,7 @@
 
 use super::Core;
 use crate::{
+    progress::ProgressState,
     ready::Fetch,
     storage::Storage,
     types::{Entry, EntryId, NodeId, Role},
@@ -20,8 +21,7 @@ impl<S: Storage> Core<S> {
         }
     }
 
-    /// Takes the result of a [`Fetch`]: consecutive entries from its first one on. If that cannot be read, the driver must compact it, and
-    /// pass no entries. The follower then gets a snapshot.
+    /// Takes the result of a [`Fetch`]: consecutive entries from its first one on. If there are none, the follower gets a snapshot.
     pub fn fetched(&mut self, fetch: Fetch, entries: Vec<Entry>) {
         let Fetch { to, first, .. } = fetch;
         let Some(progress) = self.tracker.progress.get_mut(&to) else { return };
@@ -29,12 +29,24 @@ impl<S: Storage> Core<S> {
             return;
         }
         let is_wanted = progress.next == first && !progress.is_paused() && progress.has_room();
-        if is_wanted
-            && !entries.is_empty()
-            && let Ok(term) = self.log.term(first.prev())
-        {
+        if is_wanted && entries.is_empty() {
+            return self.send_snapshot_or_pause(to);
+        }
+        if is_wanted && let Ok(term) = self.log.term(first.prev()) {
             self.queue_append(to, EntryId { term, index: first.prev() }, entries);
         }
         self.send_entries(to);
+    }
+
+    /// A silent follower gets no snapshot. The leader then waits for its next response, instead of asking for the same entries again.
+    fn send_snapshot_or_pause(&mut self, to: NodeId) {
+        if self.send_snapshot(to) {
+            return;
+        }
+        let Some(progress) = self.tracker.progress.get_mut(&to) else { return };
+        if progress.state == ProgressState::Replicate {
+            progress.become_probe();
+        }
+        progress.append_paused = true;
     }
 }

@@ -27,6 +27,7 @@ impl<W> ApplyStage<W> {
             return Ok(());
         }
         self.check_space_if_due(env.now(), env);
+        self.end_shrinking_if_done(env);
         self.defrag.advance(self.compactions.revisions());
         if self.is_migration_due && !self.machine.is_suspended() {
             self.migrate_storage().or_else(|error| self.repair.tolerate(error))?;

@@ -21,7 +21,10 @@ impl<W> ApplyStage<W> {
         let received = self.receive(snapshot)?;
         (self.last_snapshot, self.saved_snapshot) = (index.0, index.0);
         self.disk_space.snapshot_taken(snapshot.data.len());
-        self.take_over(received, env, output)
+        self.catches_up_from_snapshot(index, env);
+        self.take_over(received, env, output)?;
+        self.end_replay_if_done(env);
+        Ok(())
     }
 
     /// Opens and reads the database that came with a snapshot.

@@ -1,7 +1,7 @@
 //! A follower near its quota waits for its compactions.
 //!
 //! A follower that catches up applies entries much faster than the leader did, so its compactions fall behind. It would then hold
-//! more revisions than the leader ever has, and raise the NOSPACE alarm for the whole cluster. So while it compacts, it may fill only
+//! more revisions than the leader ever has, and its file would outgrow the quota. So while it compacts, it may fill only
 //! [`Policy::room_percent`] of the room that it had when the compaction began. Beyond that, it applies nothing until the pages of its
 //! compactions are free. They run without pauses and without their hash meanwhile.
 //!
@@ -14,9 +14,6 @@
 use super::Policy;
 use super::{ApplyStage, Order};
 
-/// A follower checks its size again after entries of this fraction of the limit.
-const CHECKS_PER_LIMIT: u64 = 100;
-
 impl<W> ApplyStage<W> {
     /// Returns the size above which this member waits for its compactions, if there is one.
     fn follower_bytes_max(&self) -> Option<u64> {
@@ -28,22 +25,15 @@ impl<W> ApplyStage<W> {
 
     /// Returns whether the next order is a batch of entries that has to wait for a compaction.
     pub(super) fn waits_for_compaction(&self) -> bool {
+        matches!(self.orders.front(), Some(Order::Apply(_))) && self.is_out_of_room()
+    }
+
+    /// Returns whether this follower has filled the room that it may use while it compacts.
+    pub(super) fn is_out_of_room(&self) -> bool {
         // A full volume may hold up the compaction for good.
         let frees_space =
             self.compactions.has_pages_to_free() && self.disk_space.commit_retry_at.is_none();
         frees_space
-            && matches!(self.orders.front(), Some(Order::Apply(_)))
             && self.follower_bytes_max().is_some_and(|max| self.backend.used_when_committed() > max)
-    }
-
-    /// Returns how many of these entries are applied before the next check; at least one.
-    pub(super) fn entries_until_check(&self, entries: &[raft_driver::Committed]) -> usize {
-        let Some(max) = self.follower_bytes_max() else { return entries.len() };
-        let mut bytes = 0;
-        let last = entries.iter().position(|committed| {
-            bytes += committed.entry.data.len() as u64;
-            bytes >= max / CHECKS_PER_LIMIT
-        });
-        last.map_or(entries.len(), |last| last + 1)
     }
 }

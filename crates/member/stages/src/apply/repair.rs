@@ -320,6 +320,7 @@ impl<W> ApplyStage<W> {
             let entry = raft::codec::entry_from_proto(entry).map_err(|error| failed(&error))?;
             Ok(raft_driver::Committed { entry, request: None })
         });
+        // The next call reads the rest again.
         self.apply(entries.collect::<Result<_, Fatal>>()?, super::Source::Replay, env, output)?;
         Ok(true)
     }

@@ -1,9 +1,7 @@
 //! The apply stage with its committer. The test decides when a job runs.
 
-use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::internal_raft_request::Request as Op;
-use proto::etcdserverpb::{AlarmRequest, CompactionRequest, InternalRaftRequest, PutRequest};
-use proto::membershippb::{Attributes, ClusterMemberAttrSetRequest};
+use proto::etcdserverpb::{CompactionRequest, InternalRaftRequest, PutRequest};
 use proto::raftpb;
 
 use super::*;
@@ -20,13 +18,18 @@ struct Member {
     committer: Committer,
     output: Output<()>,
     last_index: u64,
+    reports: Reports,
 }
 
 impl Member {
     fn new() -> Self {
+        Self::with_id(0)
+    }
+
+    fn with_id(id: u64) -> Self {
         let Files { dir, snap, writer, wal, volumes } = Files::new();
         let committer = Committer::new(writer.reader(), snap, volumes.clone(), 0);
-        let options = machine::Options::new(0, machine::Version::EMULATED[0]);
+        let options = machine::Options::new(id, machine::Version::EMULATED[0]);
         let (machine, _) = Machine::open(options, writer, &raftpb::Snapshot::default()).unwrap();
         let policy = Policy {
             commit_interval: Duration::ZERO,
@@ -44,17 +47,26 @@ impl Member {
             request_timeout: Duration::from_secs(5),
         };
         let stage = ApplyStage::new(machine, policy, volumes, dir, 0, &wal, None);
-        Self { stage, committer, output: Output::default(), last_index: 0 }
+        Self {
+            stage,
+            committer,
+            output: Output::default(),
+            last_index: 0,
+            reports: Reports::default(),
+        }
     }
 
     /// A follower with many revisions of one key. Its quota is this percentage of their size.
     fn with_garbage(quota_percent: u64) -> Self {
-        let mut member = Self::new();
-        member.push((0..PUTS).map(|_| put(VALUE_BYTES)));
-        member.run_with_jobs();
-        let bytes = member.used_bytes() * quota_percent / 100;
-        member.stage.machine.set_quota(machine::Quota::from_flag(bytes.cast_signed()));
-        member
+        Self::new().fill(quota_percent)
+    }
+
+    fn fill(mut self, quota_percent: u64) -> Self {
+        self.push((0..PUTS).map(|_| put(VALUE_BYTES)));
+        self.run_with_jobs();
+        let bytes = self.used_bytes() * quota_percent / 100;
+        self.stage.machine.set_quota(machine::Quota::from_flag(bytes.cast_signed()));
+        self
     }
 
     fn push(&mut self, ops: impl IntoIterator<Item = Op>) {
@@ -73,16 +85,16 @@ impl Member {
 
     /// Takes all orders that need not wait for the committer.
     fn run(&mut self) {
-        while self.stage.step(&mut Frozen, &mut self.output).unwrap() {}
+        while self.stage.step(&mut self.reports, &mut self.output).unwrap() {}
     }
 
     fn run_with_jobs(&mut self) {
         loop {
             self.run();
-            self.stage.run_due_work(&mut Frozen, &mut self.output).unwrap();
+            self.stage.run_due_work(&mut self.reports, &mut self.output).unwrap();
             let Some(job) = self.output.jobs.pop() else { return };
             let mut effects = Vec::new();
-            self.committer.run(job, &mut Frozen, &mut effects).unwrap();
+            self.committer.run(job, &mut self.reports, &mut effects).unwrap();
             for effect in effects {
                 if let commit::Effect::Node(node::Input::Apply(request)) = effect {
                     self.stage.push(Order::Request(request));
@@ -116,7 +128,6 @@ fn large_put() -> Op {
 #[test]
 fn follower_stops_within_a_batch_at_half_of_its_room_until_its_compaction_has_freed_pages() {
     let mut member = Member::with_garbage(105);
-    // It checks its size after a hundredth of its limit.
     member.push([
         compaction(PUTS),
         put(4 * VALUE_BYTES),
@@ -126,7 +137,7 @@ fn follower_stops_within_a_batch_at_half_of_its_room_until_its_compaction_has_fr
         put(1),
     ]);
     member.run();
-    assert_eq!(member.unapplied(), 1);
+    assert_eq!(member.unapplied(), 3);
 
     let before = member.used_bytes();
     member.run_with_jobs();
@@ -211,54 +222,138 @@ fn raft_is_not_told_again_of_a_conf_change_that_is_replayed() {
 }
 
 #[test]
-fn follower_that_has_missed_the_end_of_an_alarm_does_not_catch_up_from_the_wal() {
-    let alarm = |action: AlarmAction| {
-        let alarm = AlarmType::Nospace.into();
-        Op::Alarm(AlarmRequest { action: action.into(), member_id: 1, alarm })
-    };
+fn small_entries_that_write_much_stop_at_the_backlog_limit() {
     let mut member = Member::new();
-    let mut serves_after = |ops: Vec<Op>| {
-        member.push(ops);
-        member.run_with_jobs();
-        member.stage.disk_space.volumes.wal_serves_after()
-    };
-    assert_eq!(serves_after(vec![put(1)]), 0);
-    let ops = vec![alarm(AlarmAction::Activate), alarm(AlarmAction::Deactivate), put(1)];
-    assert_eq!(serves_after(ops), 3);
-}
-
-#[test]
-fn wal_serves_no_follower_while_only_some_members_have_started() {
-    let founders = ["a", "b"].map(|name| (name.to_owned(), vec![format!("http://{name}:2380")]));
-    let founding = machine::bootstrap::Founding::new(founders, "token");
-    let mut member = Member::new();
-    let entries = founding.entries().into_iter().map(|entry| raft_driver::Committed {
-        entry: raft::codec::entry_from_proto(entry).unwrap(),
-        request: None,
-    });
-    member.stage.apply(entries.collect(), Source::Raft, &mut Frozen, &mut member.output).unwrap();
-    member.last_index = 2;
-    let mut serves_after = |op: Op| {
-        member.push([op]);
-        member.run_with_jobs();
-        member.stage.disk_space.volumes.wal_serves_after()
-    };
-    let publish = |name: &str| {
-        let client_urls = vec![format!("http://{name}:2379")];
-        Op::ClusterMemberAttrSet(ClusterMemberAttrSetRequest {
-            member_id: founding.member(name).unwrap().id,
-            member_attributes: Some(Attributes { name: name.to_owned(), client_urls }),
-        })
-    };
-    assert_eq!(serves_after(put(1)), 0);
-    assert_eq!(serves_after(publish("a")), u64::MAX);
-    assert_eq!(serves_after(publish("b")), 0);
-}
-
-#[test]
-fn purger_learns_of_a_new_quota() {
-    let mut member = Member::new();
-    member.stage.push(Order::Request(Request::SetQuota(machine::Quota::from_flag(7))));
+    member.push([put(VALUE_BYTES)]);
+    member.run_with_jobs();
+    member.stage.policy.backlog_bytes = 3 * VALUE_BYTES as u64;
+    let touch = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
+    member.push((0..10).map(|_| Op::Put(touch.clone())));
     member.run();
-    assert_eq!(member.stage.disk_space.volumes.quota_bytes(), Some(7));
+    assert_eq!(member.unapplied(), 7);
+    member.run_with_jobs();
+    assert_eq!(member.unapplied(), 0);
+}
+
+/// Records what the stage reports about catching up.
+#[derive(Debug, Default)]
+struct Reports {
+    caught_up: Vec<(CaughtUpFrom, u64)>,
+    is_quota_enforced: bool,
+    defragmentations: usize,
+    over_quota: usize,
+}
+
+impl Environment for Reports {
+    fn now(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    fn next_request_id(&mut self) -> u64 {
+        1
+    }
+
+    fn caught_up(&mut self, how: &CaughtUp) {
+        self.caught_up.push((how.from, how.missed_entries));
+    }
+
+    fn quota_enforced(&mut self, is_enforced: bool) {
+        self.is_quota_enforced = is_enforced;
+    }
+
+    fn defragmentation_begins(&mut self) {
+        self.defragmentations += 1;
+    }
+
+    fn over_quota(&mut self) {
+        self.over_quota += 1;
+    }
+}
+
+impl Member {
+    /// The first of this many voters, with many revisions of one key. Its quota is this percentage of their size.
+    fn voter_with_garbage(voters: usize, quota_percent: u64) -> Self {
+        let founders =
+            ["a", "b"].map(|name| (name.to_owned(), vec![format!("http://{name}:2380")]));
+        let founding =
+            machine::bootstrap::Founding::new(founders.into_iter().take(voters), "token");
+        let mut member = Self::with_id(founding.member("a").unwrap().id);
+        let entries = founding.entries().into_iter().map(|entry| raft_driver::Committed {
+            entry: raft::codec::entry_from_proto(entry).unwrap(),
+            request: None,
+        });
+        member
+            .stage
+            .apply(entries.collect(), Source::Raft, &mut Frozen, &mut member.output)
+            .unwrap();
+        member.last_index = voters as u64;
+        member.stage.policy.compaction_pause = Duration::ZERO;
+        member.fill(quota_percent)
+    }
+
+    /// Connects to a leader that has committed `missed`, and applies them.
+    fn catch_up(&mut self, missed: Vec<Op>) {
+        let (last, commit) =
+            (LogIndex(self.last_index), LogIndex(self.last_index + missed.len() as u64));
+        self.stage.push(Order::Request(Request::Connected { last, commit }));
+        self.push(missed);
+    }
+}
+
+#[test]
+fn member_that_has_missed_a_compaction_shrinks_its_file_before_its_quota_applies() {
+    let mut member = Member::voter_with_garbage(2, 90);
+    member.catch_up(vec![put(1), compaction(PUTS), put(1)]);
+    member.push([put(1)]);
+    member.run();
+    assert_eq!(member.reports.caught_up, [(CaughtUpFrom::Log, 3)]);
+    assert!(!member.reports.is_quota_enforced);
+    member.run_with_jobs();
+    assert!(member.reports.is_quota_enforced);
+    member.push([put(1)]);
+    member.run();
+    assert_eq!((member.reports.defragmentations, member.reports.over_quota), (1, 0));
+}
+
+#[test]
+fn member_that_was_stopped_before_it_had_shrunk_does_so_after_its_start() {
+    for (voters, quota_percent, expected) in [(2, 90, (1, 0)), (1, 90, (0, 1)), (2, 150, (0, 0))] {
+        let mut member = Member::voter_with_garbage(voters, quota_percent);
+        member.push([compaction(PUTS)]);
+        member.run_with_jobs();
+        member.catch_up(Vec::new());
+        member.run_with_jobs();
+        member.push([put(1)]);
+        member.run();
+        let Reports { defragmentations, over_quota, caught_up, .. } = member.reports;
+        assert_eq!((defragmentations, over_quota), expected, "{voters}, {quota_percent} %");
+        assert!(caught_up.is_empty(), "it has missed nothing");
+    }
+}
+
+#[test]
+fn file_that_cannot_shrink_raises_the_alarm_at_the_first_new_entry() {
+    let mut member = Member::voter_with_garbage(2, 90);
+    member.catch_up(vec![put(1), put(1)]);
+    member.push([put(1)]);
+    member.run_with_jobs();
+    assert_eq!((member.reports.defragmentations, member.reports.over_quota), (0, 1));
+}
+
+#[test]
+fn running_member_suspends_its_quota_only_for_entries_that_it_has_missed() {
+    let mut member = Member::voter_with_garbage(2, 90);
+    member.catch_up(Vec::new());
+    member.push([compaction(PUTS)]);
+    member.run_with_jobs();
+    member.catch_up(Vec::new());
+    member.run_with_jobs();
+    assert_eq!(member.reports.defragmentations, 0, "an election alone changes nothing");
+
+    let (last, commit) = (LogIndex(member.last_index), LogIndex(member.last_index + 1));
+    member.stage.push(Order::Request(Request::Connected { last, commit }));
+    member.catch_up(vec![put(1), put(1)]);
+    member.run_with_jobs();
+    assert_eq!(member.reports.caught_up, [(CaughtUpFrom::Log, 2)]);
+    assert_eq!((member.reports.defragmentations, member.reports.over_quota), (1, 0));
 }

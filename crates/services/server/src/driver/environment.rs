@@ -8,6 +8,8 @@ use backup::Tap;
 use machine::{Effect, Machine, Membership};
 use prost::Message as _;
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
+use stages::apply::CaughtUp;
+use stages::catch_up::{Follower, Reason};
 use stages::defrag::Cancellation;
 use stages::stall::Stage;
 use stages::watch::Work;
@@ -232,6 +234,27 @@ impl Environment for MemberEnvironment {
         self.wal_space.send_all([wal_space::Job::Preallocate]);
     }
 
+    fn follower(&self, id: NodeId) -> Follower {
+        let cluster = self.cluster.get();
+        Follower {
+            replays_safely: self.peers.transport().is_some_and(|peers| peers.replays_safely(id.0)),
+            // A member publishes its client URLs at its first start.
+            has_started: cluster
+                .membership
+                .member(id.0)
+                .is_some_and(|member| !member.client_urls.is_empty()),
+        }
+    }
+
+    fn snapshot_chosen(&mut self, lacked: &raft_driver::Lacked, reason: Reason) {
+        tracing::info!(
+            remote_peer_id = %lacked.fetch.to,
+            missed_entries = lacked.count,
+            %reason,
+            "a follower will get a snapshot instead of entries"
+        );
+    }
+
     fn fetch_failed(&mut self, fetch: &raft::Fetch, error: &dyn std::error::Error) {
         tracing::warn!(
             remote_peer_id = %fetch.to,
@@ -307,6 +330,20 @@ impl Environment for MemberEnvironment {
         if let Some(archive) = &mut self.archive {
             archive.batch_applied(machine);
         }
+    }
+
+    fn caught_up(&mut self, how: &CaughtUp) {
+        self.metrics.applying.catch_ups[how.from as usize].count();
+        tracing::info!(
+            source = how.from.name(),
+            missed_entries = how.missed_entries,
+            took = gotext::format_duration(how.took),
+            "caught up with the leader"
+        );
+    }
+
+    fn quota_enforced(&mut self, is_enforced: bool) {
+        self.health.enforces_quota.set(is_enforced);
     }
 
     fn over_quota(&mut self) {
@@ -434,6 +471,7 @@ impl Environment for MemberEnvironment {
         self.peers.replace(machine.membership());
         self.notify_v2_watchers();
         self.share_progress(machine);
+        self.raft_status.installed.notify_waiters();
         self.metrics.applying.installing.set(0);
         tracing::info!(applied_index = machine.applied(), "applied snapshot");
     }

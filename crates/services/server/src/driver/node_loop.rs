@@ -51,7 +51,7 @@ pub(crate) struct NodeDriver {
     /// Sender for the inbox, for the other stages.
     pub(crate) sender: Sender<Work>,
     pub(crate) failures: Failures,
-    pub(crate) wal_reader: Sender<raft::Fetch>,
+    pub(crate) wal_reader: Sender<raft_driver::Lacked>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) waiters: Arc<Waiters<Outcome>>,
     /// Recipients of the apply stage's output. They move with the stage when it stops running inline.

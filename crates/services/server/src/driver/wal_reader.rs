@@ -11,7 +11,7 @@ use crate::pipeline::mailbox::{Receiver, Sender, Wait};
 /// Runs until the node loop has ended.
 pub(crate) fn run(
     mut reader: WalReader,
-    inbox: &Receiver<raft::Fetch>,
+    inbox: &Receiver<raft_driver::Lacked>,
     node: &Sender<Work>,
     mut env: MemberEnvironment,
 ) {

@@ -190,6 +190,7 @@ async fn check_leader(call: &Call) -> Result<(), Status> {
 fn check_quota(server: &Arc<Server>, cost_bytes: u64) -> Result<(), Status> {
     let storage = &server.storage;
     if cost_bytes == 0
+        || !server.health.enforces_quota.is_set()
         || server.runtime.quota().has_room(storage.backend.size_when_committed(), cost_bytes)
     {
         return Ok(());

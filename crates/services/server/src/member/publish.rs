@@ -29,7 +29,15 @@ pub(crate) async fn publish(server: &Server) {
             member_attributes: Some(Attributes { name, client_urls }),
         })
     };
-    let propose = || async { server.raft.propose(op.clone().into()).await.map(drop) };
+    let propose = || async {
+        loop {
+            tokio::select! {
+                result = server.raft.propose(op.clone().into()) => return result.map(drop),
+                // The snapshot may contain the request, which is then never answered.
+                () = server.pipeline.status.installed.notified() => {}
+            }
+        }
+    };
     let limits = (server.config.election * 2, server.config.request_timeout());
     if !repeat_until_applied(propose, limits).await {
         return;

@@ -176,9 +176,10 @@ fn start_threads(
     let watching = Arc::new(Watching::new(server, epoch, watch_sender.clone()));
     let env = new_environment(server, epoch, wal_space_sender, watch_sender, archive);
 
-    let (preallocator, reader) = (parts.wal.preallocator(), WalReader::new(&parts.wal));
+    let preallocator = parts.wal.preallocator();
     let (config, snap_dir) = (&server.config, Arc::clone(&parts.dirs.snap));
     let Storage { backend, volumes, .. } = server.storage.clone();
+    let reader = WalReader::new(&parts.wal, backend.clone(), limits_catch_up(config));
     let committer = Committer::new(backend, snap_dir, volumes, config.snapshot_catchup_entries);
     let has_no_peers = founded_alone(config, parts.machine.membership());
     let mut node = new_node_loop(server, parts, &memory::Limits::new(config.memory_limit), &env)?;
@@ -419,7 +420,6 @@ fn new_node_loop(
         name: dirs.wal_name,
         segments_max: config.max_wals,
         held_bytes: WAL_HELD_BYTES,
-        extends_catch_up: !limits_catch_up(config),
         volumes: volumes.clone(),
         snap_dir: Arc::clone(&dirs.snap),
         snapshots_max: config.max_snapshots,

@@ -28,6 +28,8 @@ pub(crate) struct Health {
     pub(crate) mismatch: Flag,
     /// The stage that is stalled. From `tasks::stall`.
     pub(crate) stall: watch::Sender<Option<Stage>>,
+    /// The member has caught up, so its quota applies. From the apply stage.
+    pub(crate) enforces_quota: Flag,
     /// The state of disk space. From the apply stage.
     pub(crate) space: watch::Sender<SpaceStatus>,
     /// The member has closed its raft connections, because its volume is full. From `tasks::space`.

@@ -34,6 +34,8 @@ pub(crate) struct RaftStatus {
     leadership: watch::Sender<u64>,
     /// Wakes the tasks that wait for `applied`.
     progress: Notify,
+    /// Wakes the tasks that wait for the installation of a snapshot.
+    pub(crate) installed: Notify,
     /// The leader's authority over leases.
     authority: watch::Sender<Authority>,
 }
@@ -54,6 +56,7 @@ impl RaftStatus {
             deposed_ns: AtomicU64::new(0),
             leadership: watch::channel(0).0,
             progress: Notify::new(),
+            installed: Notify::new(),
             authority: watch::Sender::default(),
         }
     }

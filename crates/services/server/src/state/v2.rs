@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use locks::{Mutex, MutexGuard};
 use machine::SharedV2;
 use machine::v2::V2;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Notify, watch};
 use v2store::{Event, WatchId};
 
@@ -39,19 +40,29 @@ impl V2State {
     }
 
     /// Locks the store. Do not hold the lock while waiting: the apply stage needs it.
+    ///
+    /// The apply stage may hold it for long, as when it deletes a large directory. So a client thread that has to wait first hands its
+    /// other connections to another thread.
     pub(crate) fn lock(&self) -> MutexGuard<'_, V2> {
-        self.store.lock()
+        if let Some(store) = self.store.try_lock() {
+            return store;
+        }
+        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(|| self.store.lock()),
+            Ok(_) | Err(_) => self.store.lock(),
+        }
     }
 
-    /// See [`SharedV2::get`].
+    /// Like [`v2store::Store::get`], but lists a directory without the lock.
     pub(crate) fn get(&self, path: &str, is_recursive: bool) -> Result<Event, v2store::Error> {
-        self.store.get(path, is_recursive, now())
+        let found = self.lock().store.look_up(path)?;
+        Ok(found.into_event(is_recursive, now()))
     }
 
     /// Reports a change, and wakes the watchers for which the store has events. The caller must not have the store locked.
     pub(crate) fn notify(&self) {
         self.changes.send_replace(());
-        let ready = self.lock().store.take_ready();
+        let ready = self.store.lock().store.take_ready();
         let watchers = self.watchers();
         for notify in ready.iter().filter_map(|id| watchers.get(id)) {
             notify.notify_one();

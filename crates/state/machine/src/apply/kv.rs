@@ -153,7 +153,9 @@ impl Machine {
     ///
     /// Unlike in etcd, only a voter has a quota: the cluster does not need a learner, so that must not stop its writes.
     fn has_room(&self, cost_bytes: u64) -> bool {
-        if self.options.quota.has_room(self.backend.size_when_committed(), cost_bytes) {
+        if !self.is_quota_enforced
+            || self.options.quota.has_room(self.backend.size_when_committed(), cost_bytes)
+        {
             return true;
         }
         match self.membership.member(self.options.member_id) {

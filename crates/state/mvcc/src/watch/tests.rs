@@ -700,13 +700,13 @@ fn watch_event_is_shared_by_ten_thousand_watchers() {
         }
     }
     test.write(&["+k"]);
-    let mut shared: Option<std::sync::Arc<Events>> = None;
+    let mut shared: Option<Arc<Events>> = None;
     for stream in &streams {
         let mut count = 0;
         while let Some(message) = test.hub.poll(*stream) {
             let Body::Events(events) = message.body else { panic!("events") };
-            let first = shared.get_or_insert_with(|| std::sync::Arc::clone(&events));
-            assert!(std::sync::Arc::ptr_eq(first, &events));
+            let first = shared.get_or_insert_with(|| Arc::clone(&events));
+            assert!(Arc::ptr_eq(first, &events));
             count += 1;
         }
         assert_eq!(count, 100);

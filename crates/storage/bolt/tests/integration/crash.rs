@@ -328,3 +328,20 @@ fn freelist_keeps_pages_of_open_read_transactions() {
     commit(&db, &mut random, &model).unwrap();
     assert!(db.stats().pending_pages < pinned, "pages come free when their readers have gone");
 }
+
+/// The next process finds the failed commit in the page cache, and its member acts on it.
+#[test]
+fn state_that_is_opened_after_a_failed_sync_survives_a_power_cut() {
+    for skip in 0..8 {
+        let (disk, mut random) = (SimDisk::new(), Random(7));
+        let open = || Db::open(&disk.dir(), "db", &options(false));
+        disk.inject(Fault::once(FaultKind::Sync, skip));
+        let work =
+            |db: Db| (0..8).try_fold(Model::default(), |model, _| commit(&db, &mut random, &model));
+        assert!(open().and_then(work).is_err());
+        disk.kill();
+        let served = read_model(&open().unwrap().read()).unwrap();
+        disk.crash(&mut vfs::sim::LoseAll);
+        assert_eq!(read_model(&open().unwrap().read()).unwrap(), served, "sync {skip}");
+    }
+}

@@ -160,17 +160,21 @@ impl FileNode {
         self.reserved_bytes = self.reserved_bytes.max(end);
     }
 
-    fn sync(&mut self) {
-        if self.has_lost {
-            // Only dirty pages are written. Pages that an earlier failure marked clean stay lost.
-            let len_bytes = self.written.len_bytes();
-            let plan = super::crash::FilePlan::new(self);
-            let picks: Vec<u32> = plan.options().map(|options| options - 1).collect();
-            self.durable = plan.content(self, &picks);
-            self.durable.set_len(len_bytes);
-        } else {
-            self.durable = self.written.clone();
+    /// Returns what the disk has once the dirty pages are written. Pages that a failed sync has marked clean stay lost.
+    pub(super) fn written_back(&self) -> Content {
+        if !self.has_lost {
+            return self.written.clone();
         }
+        // A failed sync loses pages, but the file's length is written with the next sync.
+        let mut file = self.clone();
+        file.durable.set_len(self.base.len_bytes());
+        let plan = super::crash::FilePlan::new(&file);
+        let picks: Vec<u32> = plan.options().map(|options| options - 1).collect();
+        plan.content(&file, &picks)
+    }
+
+    fn sync(&mut self) {
+        self.durable = self.written_back();
         self.base = self.written.clone();
         self.pending.clear();
     }

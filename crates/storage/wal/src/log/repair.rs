@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use vfs::{Dir, OpenMode};
 
-use super::{Batch, Repair, Wal};
+use super::{Batch, Repair, Wal, resync};
 use crate::Error;
 use crate::segment::{Segment, visit_data};
 
@@ -24,6 +24,8 @@ pub struct Unrepaired {
     pub(super) torn: Option<String>,
     /// Set if a sync marker proves that records are lost there.
     pub(super) hole: Option<Error>,
+    /// The offset of the last segment's last sync marker, or 0.
+    pub(super) last_marker: u64,
 }
 
 impl Unrepaired {
@@ -41,7 +43,7 @@ impl Unrepaired {
     /// Clears everything after the last record, and makes all records durable. Returns the log, and a [`Repair`] if the cleared
     /// part had any data.
     pub fn repair(self) -> Result<(Wal, Option<Repair>), Error> {
-        let Self { mut wal, torn, hole } = self;
+        let Self { mut wal, torn, hole, last_marker } = self;
         hole.map_or(Ok(()), Err)?;
         let Wal { dir, current, offset, .. } = &wal;
         // First, because the copy may need their space.
@@ -67,7 +69,7 @@ impl Unrepaired {
         let wanted_bytes =
             if wal.preallocator.has_plenty() { wal.options.segment_bytes } else { 0 };
         let reserved_bytes = reserve(current, *offset, len_bytes.max(wanted_bytes))?;
-        current.file.sync_data().map_err(Error::io(&current.path, "sync"))?;
+        resync::make_durable(current, last_marker..*offset)?;
         dir.sync().map_err(Error::io(dir.path().display(), "sync directory"))?;
         wal.reserved_bytes = reserved_bytes;
         Ok((wal, repair))

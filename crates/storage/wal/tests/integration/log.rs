@@ -284,6 +284,28 @@ fn wal_refuses_everything_after_a_failed_write_or_sync() {
 }
 
 #[test]
+fn wal_that_is_opened_after_a_failed_sync_has_its_records_on_the_disk() {
+    for has_markers in [false, true] {
+        let disk = SimDisk::new();
+        let mut log = create(&disk);
+        if has_markers {
+            log.enable_sync_markers(7);
+        }
+        append(&mut log, 1..=2);
+        disk.inject(Fault::once(FaultKind::Sync, 0));
+        log.append(&Batch { entries: &[entry(1, 3, 300)], hard_state: None }).unwrap_err();
+        drop(log);
+        disk.kill();
+        let (mut log, recovered) = open(&disk).unwrap();
+        assert_eq!(recovered.entries.len(), 3, "the page cache has the entry");
+        append(&mut log, 4..=4);
+        drop(log);
+        disk.crash(&mut LoseAll);
+        assert_eq!(open(&disk).unwrap().1.entries.len(), 4, "markers: {has_markers}");
+    }
+}
+
+#[test]
 fn wal_segment_cut_that_fails_stops_the_log_and_loses_nothing() {
     for (kind, skip) in
         [(FaultKind::Sync, 1), (FaultKind::Sync, 2), (FaultKind::Write, 1), (FaultKind::SyncDir, 0)]

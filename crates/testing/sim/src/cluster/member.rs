@@ -166,10 +166,20 @@ impl Member {
     /// Moves all pending effects to `effects`.
     pub(super) fn flush(&mut self, effects: &mut Vec<NodeEffect>) {
         self.replica.flush(&mut self.effects);
+        // At this level there is no WAL to read from, so a follower gets a snapshot for entries that are not in memory.
+        while let Some(place) =
+            self.effects.iter().position(|effect| matches!(effect, Effect::Fetch(_)))
+        {
+            let Effect::Fetch(lacked) = self.effects.remove(place) else {
+                unreachable!("it was just found")
+            };
+            self.replica.handle(Input::Fetched(lacked.fetch, Vec::new()), &mut self.effects);
+            self.replica.flush(&mut self.effects);
+        }
         effects.extend(self.effects.drain(..).map(|effect| {
             match effect {
                 Effect::Send(messages) => NodeEffect::Send(messages),
-                Effect::Fetch(_) => unreachable!("at this level, all entries fit into memory"),
+                Effect::Fetch(_) => unreachable!("fetches were answered above"),
                 Effect::SendSnapshot(message) => NodeEffect::SendSnapshot(message),
                 Effect::Install(snapshot) => NodeEffect::Install(snapshot),
                 Effect::Persist(append) => NodeEffect::Persist(append),

@@ -96,8 +96,9 @@ impl World {
             Effect::Rejected(error @ raft::StepError::CommitOutOfRange { .. }) => {
                 return broken("no acknowledged write is lost", format!("host {at}: {error}"));
             }
-            Effect::Fetch(_)
-            | Effect::ConfState(_)
+            // These volumes have no WAL to read from, so the follower gets a snapshot.
+            Effect::Fetch(lacked) => inputs.push(Input::Fetched(lacked.fetch, Vec::new())),
+            Effect::ConfState(_)
             | Effect::ReadReady { .. }
             | Effect::Dropped { .. }
             | Effect::Rejected(_)

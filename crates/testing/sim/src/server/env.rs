@@ -101,6 +101,7 @@ pub(super) enum Event {
     Damage,
     /// The member with this raft ID has refused to start with its WAL.
     Replace(u64),
+    Force(super::forced::Forcing),
     CheckProgress,
     CheckRecovery,
 }
@@ -199,6 +200,8 @@ impl Env {
             only_fills,
             damages,
             only_crashes,
+            only_fails_syncs,
+            only_forces,
         } = options;
         let mut swarm = Swarm::draw(seed);
         if plant == PlantedBug::ReceivedGoesEarly {
@@ -213,6 +216,10 @@ impl Env {
             swarm = swarm.with_full_volumes(placement);
         } else if only_crashes {
             swarm = swarm.with_only_crashes();
+        } else if only_fails_syncs {
+            swarm = swarm.with_failing_syncs();
+        } else if only_forces {
+            swarm = swarm.with_forced_start();
         } else if damages {
             swarm = swarm.with_damage(seed);
         } else if only_degrades
@@ -235,6 +242,8 @@ impl Env {
             swarm = swarm.with_full_volumes(placement.unwrap_or(Placement::All));
         } else if is_drawn("damaged disks") {
             swarm = swarm.with_damage(seed);
+        } else if is_drawn("forced start") {
+            swarm = swarm.with_forced_start();
         }
         Self {
             queue: Queue::default(),

@@ -45,6 +45,7 @@ impl World {
             }
             Fault::FailDisk => {
                 let kind = self.env.disk.pick(&FAULTS).unwrap_or(FaultKind::Sync);
+                let kind = if self.env.swarm.fails_only_syncs { FaultKind::Sync } else { kind };
                 let skip = self.env.disk.below(12);
                 if let Some(node) = live.and_then(|id| self.nodes.get_mut(&id)) {
                     node.has_bad_disk = true;

@@ -21,6 +21,7 @@
 //! | `faults`, `operator`, `recovery` | faults, membership changes, and the recovery at the end |
 //! | `degraded` | runs in which one condition lasts, and the checks of progress meanwhile |
 //! | `damage` | runs with damaged files, and their repair |
+//! | `forced` | runs with `--force-new-cluster`, followed by writes and new members |
 //! | `sites` | runs with latency between sites, and the check of round trips |
 //! | `volumes` | volumes that fill up, the members' reactions, and the checks of progress meanwhile |
 //! | `node` | a member: its disk, and its state while it runs |
@@ -48,6 +49,7 @@ mod damage;
 mod degraded;
 mod env;
 mod faults;
+mod forced;
 mod leases;
 mod marks;
 mod node;
@@ -94,6 +96,10 @@ pub struct Options {
     pub damages: bool,
     /// Whether the only faults are crashes, whatever the seed says. They must never look like damage.
     pub only_crashes: bool,
+    /// Whether the only faults are failed syncs and power cuts, whatever the seed says.
+    pub only_fails_syncs: bool,
+    /// Whether the only fault is a start with `--force-new-cluster`, whatever the seed says.
+    pub only_forces: bool,
 }
 
 impl Default for Options {
@@ -106,6 +112,8 @@ impl Default for Options {
             only_fills: None,
             damages: false,
             only_crashes: false,
+            only_fails_syncs: false,
+            only_forces: false,
         }
     }
 }

@@ -70,6 +70,8 @@ pub(super) struct Node {
     /// Its id in the cluster.
     pub(super) raft_id: u64,
     beginning: Beginning,
+    /// Whether the present start has `--force-new-cluster`.
+    is_forced: bool,
     pub(super) disk: SimDisk,
     pub(super) state: State,
     lives: u32,
@@ -137,7 +139,7 @@ pub(super) struct Live {
     pub(super) log_in: VecDeque<LogWork>,
     pub(super) apply_in: VecDeque<Order<()>>,
     pub(super) committer_in: VecDeque<Job<()>>,
-    pub(super) fetches: VecDeque<raft::Fetch>,
+    pub(super) fetches: VecDeque<raft_driver::Lacked>,
     pub(super) watch_in: VecDeque<Work>,
     pub(super) reads: ReadIndex<PendingRead>,
     /// Confirmed reads that wait until an entry is applied, with the index of that entry.
@@ -164,6 +166,7 @@ impl Node {
             id,
             raft_id,
             beginning,
+            is_forced: false,
             disk: SimDisk::with_model(model),
             state: State::Down,
             lives: 0,
@@ -180,6 +183,14 @@ impl Node {
 
     pub(super) fn is_leader(&self) -> bool {
         self.live.as_ref().is_some_and(|live| live.status.role == Role::Leader)
+    }
+
+    /// Starts the member once with `--force-new-cluster`.
+    pub(super) fn start_forced(&mut self, env: &mut Env) -> Step {
+        self.is_forced = true;
+        let step = self.start(env);
+        self.is_forced = false;
+        step
     }
 
     /// Opens the files, checks their content, and starts the member.
@@ -236,12 +247,12 @@ impl Node {
         let founded_alone = matches!(&self.beginning, Beginning::Found(options) if options.members.len() == 1)
             && machine.membership().members().len() <= 1;
         let preallocator = member.wal.preallocator();
-        let (wal_reader, wal_scrubber) = (WalReader::new(&member.wal), member.wal.scrubber());
+        let (wal_reader, wal_scrubber) =
+            (WalReader::new(&member.wal, member.backend.clone(), false), member.wal.scrubber());
         let volumes = Volumes::new(Arc::clone(&dirs.snap), &member.wal, member.backend.clone());
         let files = LogFiles {
             // Simulated transfers are often slower than the writes.
             held_bytes: WITHOUT_LIMIT,
-            extends_catch_up: env.swarm.extends_catch_up,
             volumes: volumes.clone(),
             parent: dirs.wal_parent,
             name: dirs.wal_name,
@@ -409,7 +420,7 @@ impl Node {
             seed: u64::from(self.lives) ^ self.id << 32,
             trace: Arc::new(raft::Silent),
             asked_version: None,
-            force_new_cluster: false,
+            force_new_cluster: self.is_forced,
             catchup_bytes: swarm.segment_bytes,
         }
     }

@@ -152,7 +152,7 @@ impl World {
         self.operator.tasks = together;
     }
 
-    fn plan_addition(&mut self) {
+    pub(super) fn plan_addition(&mut self) {
         let id = self.plan_learner();
         self.operator.tasks.push_back(Task::Promote(id));
     }

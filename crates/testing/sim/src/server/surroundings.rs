@@ -1,11 +1,14 @@
 //! The [`stages::Environment`] of a simulated member: provides its clock, and lets the witness check
 //! everything that the stages do.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use lease::Lessor;
 use machine::{Effect, Machine};
 use raft::{Append, ConfChangeError, ConfState, LogIndex, NodeId, StepError};
+use stages::apply::{CaughtUp, CaughtUpFrom};
+use stages::catch_up::{Follower, Reason};
 use stages::defrag::Cancellation;
 use stages::stall::Stage;
 use stages::{Environment, LogWrite, SpaceStatus};
@@ -57,13 +60,15 @@ pub(super) struct Surroundings<'a> {
     now: Duration,
     seen: &'a mut Seen,
     env: &'a mut Env,
+    /// The rest of the batch that is being applied.
+    batch: VecDeque<raft::Entry>,
     /// The first check that failed.
     broken: Option<Violation>,
 }
 
 impl<'a> Surroundings<'a> {
     pub(super) fn new(life: Life, now: Duration, seen: &'a mut Seen, env: &'a mut Env) -> Self {
-        Self { life, now, seen, env, broken: None }
+        Self { life, now, seen, env, batch: VecDeque::new(), broken: None }
     }
 
     pub(super) fn plant(&self) -> PlantedBug {
@@ -159,6 +164,14 @@ impl Environment for Surroundings<'_> {
         self.seen.has_new_segment = true;
     }
 
+    fn follower(&self, _id: NodeId) -> Follower {
+        Follower { replays_safely: self.env.swarm.are_followers_retcd, has_started: true }
+    }
+
+    fn snapshot_chosen(&mut self, lacked: &raft_driver::Lacked, reason: Reason) {
+        self.trace("snapshot chosen", [lacked.fetch.first.0, lacked.count, reason as u64]);
+    }
+
     fn fetch_failed(&mut self, fetch: &raft::Fetch, _error: &dyn std::error::Error) {
         self.env.mark(Mark::EntriesPurged);
         self.trace("not in wal", [fetch.first.0, 0, 0]);
@@ -180,14 +193,23 @@ impl Environment for Surroundings<'_> {
     }
 
     fn batch_begins(&mut self, entries: &[raft_driver::Committed]) {
-        for committed in entries {
-            let now = self.env.now_us();
-            let result = self.env.witness.applies(self.life.node, &committed.entry, now);
-            self.check(result);
-            for mark in self.env.witness.take_seen() {
-                self.env.mark(mark);
-            }
+        self.batch = entries.iter().map(|committed| committed.entry.clone()).collect();
+    }
+
+    fn entry_begins(&mut self, _entry: &machine::Committed, _machine: &Machine) {
+        let entry = self.batch.pop_front().expect("each entry belongs to a batch");
+        let result = self.env.witness.applies(self.life.node, &entry, self.env.now_us());
+        self.check(result);
+        for mark in self.env.witness.take_seen() {
+            self.env.mark(mark);
         }
+    }
+
+    fn caught_up(&mut self, how: &CaughtUp) {
+        self.env.mark(match how.from {
+            CaughtUpFrom::Log => Mark::CaughtUpFromLog,
+            CaughtUpFrom::Snapshot => Mark::CaughtUpFromSnapshot,
+        });
     }
 
     fn entry_applied(

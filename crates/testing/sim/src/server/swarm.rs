@@ -98,8 +98,8 @@ pub(super) struct Swarm {
     pub(super) page_size: u32,
     pub(super) compaction_batch: usize,
     pub(super) files_kept: usize,
-    /// See [`stages::log::LogFiles::extends_catch_up`].
-    pub(super) extends_catch_up: bool,
+    /// Whether leaders know that their followers run retcd. Otherwise they treat them as the original etcd.
+    pub(super) are_followers_retcd: bool,
     /// Whether followers behave as near their quota: they wait for compactions, which skip their hash.
     pub(super) is_near_quota: bool,
     /// Size of the pieces in which a database is sent.
@@ -133,8 +133,12 @@ pub(super) struct Swarm {
     pub(super) degraded: Option<Condition>,
     /// Chance that the revocations of a round are still waiting at the next one. In the server, only some are in progress at a time.
     pub(super) revocations_wait_percent: u64,
+    /// Whether [`Fault::FailDisk`] always fails a sync.
+    pub(super) fails_only_syncs: bool,
     /// Whether this is a run of [`super::sites`].
     pub(super) has_sites: bool,
+    /// Whether this is a run of [`super::forced`].
+    pub(super) has_forced_start: bool,
     /// The size of each volume, if it is small. See [`super::volumes`].
     pub(super) volume_bytes: Option<u64>,
     /// The members whose volumes another process keeps full.
@@ -215,7 +219,7 @@ impl Swarm {
             page_size: u32::try_from(pick(rng, &[1_024, 4_096])).unwrap_or(4_096),
             compaction_batch: size(pick(rng, &[3, 10, 100])),
             files_kept: size(pick(rng, &[1, 2, 5])),
-            extends_catch_up: Stream::new(seed, "catch-up from the WAL").percent(50),
+            are_followers_retcd: Stream::new(seed, "catch-up from the WAL").percent(50),
             is_near_quota: Stream::new(seed, "near the quota").percent(25),
             piece_bytes: size(pick(rng, &[2_000, 16_384, 65_536])),
             transfer_us: pick(transfers, &[0, 0, 0, 0, SECOND_US, 4 * SECOND_US]),
@@ -241,7 +245,9 @@ impl Swarm {
             backlog_bytes: if has_little_memory { 4_000 } else { u64::MAX },
             degraded: None,
             revocations_wait_percent: 30,
+            fails_only_syncs: false,
             has_sites: false,
+            has_forced_start: false,
             volume_bytes: None,
             full_volumes: None,
             damaged_members: 0,
@@ -435,6 +441,36 @@ impl Swarm {
         }
     }
 
+    /// Returns parameters with which syncs fail often, and members lose power in between.
+    pub(super) fn with_failing_syncs(self) -> Self {
+        let weight = |fault: &Fault| u64::from(matches!(fault, Fault::FailDisk | Fault::CrashAny));
+        Self {
+            weights: Fault::ALL.iter().map(weight).collect(),
+            fails_only_syncs: true,
+            ..self.with_only_crashes()
+        }
+    }
+
+    /// Returns parameters with which the only fault is a [forced start](super::forced). The new members count as the original etcd, and the
+    /// leader takes no raft snapshot, so they get its whole WAL.
+    pub(super) fn with_forced_start(self) -> Self {
+        Self {
+            founders: 3,
+            chaos_us: 12 * SECOND_US,
+            election_ticks: 10,
+            changes_flags: false,
+            flags: Flags { snapshot_count: 1_000_000, ..self.flags },
+            segment_bytes: 1 << 20,
+            are_followers_retcd: false,
+            think_us: 40_000,
+            mix: MIX,
+            weights: vec![0; Fault::ALL.len()],
+            log_limits: SHORT_LOG,
+            has_forced_start: true,
+            ..self
+        }
+    }
+
     /// Many short runs reach more states of the files than a few long ones.
     fn shortened(self) -> Self {
         Self {
@@ -454,7 +490,7 @@ impl Swarm {
             downtime_us: 2 * SECOND_US,
             transfer_us: 2 * SECOND_US,
             files_kept: 1,
-            extends_catch_up: false,
+            are_followers_retcd: false,
             changes_flags: false,
             flags: Flags { snapshot_count: 10, catch_up: 5, ..self.flags },
             weights: Fault::ALL.iter().map(weight).collect(),

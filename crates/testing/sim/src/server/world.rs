@@ -11,6 +11,7 @@ use super::client::Client;
 use super::damage::{self, Rot};
 use super::degraded::ONSET_US;
 use super::env::{Actor, Env, Event, Life, Step, Stop};
+use super::forced::{self, Forcing};
 use super::marks::Mark;
 use super::node::{Live, Node, State, Stopping};
 use super::operator::Operator;
@@ -82,6 +83,9 @@ impl World {
         env.after(damage::ROUND_US, Event::Damage);
         env.after(ONSET_US, Event::CheckProgress);
         env.after(env.swarm.chaos_us, Event::CheckRecovery);
+        if env.swarm.has_forced_start {
+            env.after(forced::ATTEMPT_US, Event::Force(Forcing::CutOffLeader));
+        }
         let mut world = Self {
             operator: Operator::new(founding.cluster_id, count + 1, env.swarm.changes_flags),
             env,
@@ -163,6 +167,7 @@ impl World {
             Event::Disarm => return self.disarm(),
             Event::Damage => return self.damage_and_repair(),
             Event::Replace(id) => self.plan_replacement(id),
+            Event::Force(step) => return self.force(step),
             Event::CheckSpace => return self.check_space(),
             Event::CheckProgress => return self.check_progress(),
             Event::CheckRecovery => return self.check_recovery(),
@@ -282,7 +287,8 @@ impl World {
             Stopping::Kill
         } else {
             self.env.mark(Mark::DiskFailed);
-            Stopping::Power
+            // Usually only the process ends, and the next one finds the page cache as it was.
+            if self.env.disk.percent(80) { Stopping::Kill } else { Stopping::Power }
         };
         node.stop(how, &mut self.env);
         self.restart_later(id, 2);

@@ -142,6 +142,30 @@ fn damaged_files_give_no_wrong_response_and_are_repaired() {
     }
 }
 
+#[test]
+fn new_members_get_no_entry_that_a_forced_start_has_discarded() {
+    let mut all = Marks::default();
+    for seed in 1..=testenv::count("SIM_FORCED_SEEDS", 6, 40) {
+        let run = server::run(seed, Options { only_forces: true, ..Options::default() });
+        assert!(run.violation.is_none(), "{run}\ndrawn: {}", run.drawn);
+        all.add(&run.marks);
+    }
+    for mark in [Mark::ForcedStart, Mark::EntriesFromWal, Mark::LearnerPromoted] {
+        assert!(all.count(mark) > 0, "never happened: {}", mark.text());
+    }
+}
+
+#[test]
+fn start_after_a_failed_sync_serves_nothing_that_a_power_cut_loses() {
+    let mut all = Marks::default();
+    for seed in 1..=testenv::count("SIM_SYNC_SEEDS", 20, 200) {
+        let run = server::run(seed, Options { only_fails_syncs: true, ..Options::default() });
+        assert!(run.violation.is_none(), "{run}\ndrawn: {}", run.drawn);
+        all.add(&run.marks);
+    }
+    assert!(all.count(Mark::DiskFailed) > 0);
+}
+
 /// Returns the checks that may find a planted bug.
 fn expected(plant: PlantedBug) -> &'static [&'static str] {
     match plant {

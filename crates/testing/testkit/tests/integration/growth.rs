@@ -129,15 +129,48 @@ fn member_that_was_left_out_of_a_new_bootstrap_gets_a_snapshot() {
     site.wait_until(0, "it accepts writes", || site.ctl(0, "put k new").is_ok());
     write(&site, "large", 1, 1_000_000);
     write(&site, "small", 300, 1);
-    // With a higher term, the old member would win an election, as in etcd.
-    while term(&site, 0) <= old_term {
+    // A restart drops the catch-up entries. With a higher term, the old member would win an election, as in etcd.
+    loop {
         site.stop(1);
         site.stop(0);
         (0..2).for_each(|member| site.start(member, &[]));
         site.wait_for_value(0, "new");
+        if term(&site, 0) > old_term {
+            break;
+        }
     }
     site.start(2, &[]);
     site.wait_for_log(2, "received and saved database snapshot");
     site.wait_for_value(2, "new");
     assert_eq!(site.ctl(2, "get old").unwrap(), "");
+}
+
+#[test]
+fn follower_that_has_missed_a_defragmentation_shrinks_its_file_and_raises_no_alarm() {
+    let mut site = Site::running(3, &["--quota-backend-bytes=8000000", "--unsafe-no-fsync"]);
+    write(&site, "large", 3, 100_000);
+    site.ctl(2, "put k first").unwrap();
+    site.stop(2);
+    site.ctl(0, "compaction --current --physical").unwrap();
+    (0..2).for_each(|member| drop(site.ctl(member, "defrag").unwrap()));
+    site.ctl(0, "put k last").unwrap();
+    site.start(2, &["--quota-backend-bytes=5000000"]);
+    site.wait_for_log(2, "finished defragment");
+    site.ctl(2, "put k more").unwrap();
+    assert_eq!(site.ctl(0, "alarm list").unwrap(), "");
+    assert!(site.log(2).contains("caught up with the leader"));
+    assert!(site.probe(2, "/metrics").contains("retcd_catch_ups_total{source=\"log\"} 1"));
+}
+
+#[test]
+fn new_member_gets_a_snapshot_and_says_so() {
+    let mut site = Site::running(1, &["--auto-join"]);
+    site.ctl(0, "put k v").unwrap();
+    let new = site.add_machine();
+    let cluster = [0, new].map(|member| format!("m{member}={}", site.peer_url(member))).join(",");
+    site.start(new, &[&format!("--initial-cluster={cluster}")]);
+    site.wait_for_value(new, "v");
+    site.wait_for_log(0, "the follower's log is empty");
+    assert!(site.probe(new, "/metrics").contains("retcd_catch_ups_total{source=\"snapshot\"} 1"));
+    assert!(!site.log(new).contains("timed out publishing"));
 }

@@ -51,7 +51,7 @@ impl Server {
     async fn lock(&self, name: &'static str, lease: i64) -> Result<LockResponse, Status> {
         let request = LockRequest { name: name.into(), lease };
         let locked = LockClient::new(self.services.clone()).lock(request).await;
-        locked.map(tonic::Response::into_inner)
+        locked.map(Response::into_inner)
     }
 
     fn lock_later(
@@ -61,7 +61,7 @@ impl Server {
     ) -> JoinHandle<Result<LockResponse, Status>> {
         let mut client = LockClient::new(self.services.clone());
         let request = LockRequest { name: name.into(), lease };
-        tokio::spawn(async move { client.lock(request).await.map(tonic::Response::into_inner) })
+        tokio::spawn(async move { client.lock(request).await.map(Response::into_inner) })
     }
 
     async fn unlock(&self, key: &[u8]) -> Result<(), Status> {

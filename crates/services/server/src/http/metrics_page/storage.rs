@@ -1,8 +1,10 @@
 //! Metrics of the key space, the database and the WAL.
 
 use machine::Version;
+use stages::apply::CaughtUpFrom;
 
-use super::metric::{Metric, counter, gauge, histogram};
+use super::metric::{Metric, counter, family, gauge, histogram};
+use crate::observe::metrics::text::Kind;
 
 pub(super) const KEYS: &[Metric] = &[
     gauge("etcd_debugging_mvcc_keys_total", "Number of keys.", |s| {
@@ -159,5 +161,16 @@ pub(super) const WAL: &[Metric] = &[
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while a snapshot from the leader is being applied.",
         |s| s.metrics.applying.installing.get() as f64,
+    ),
+    family(
+        Kind::Counter,
+        "retcd_catch_ups_total",
+        &["source"],
+        "Times that this member has caught up on missed entries, from the leader's `log` or from a `snapshot`.",
+        |s, out| {
+            for from in CaughtUpFrom::ALL {
+                out.value(&[from.name()], s.metrics.applying.catch_ups[from as usize].get() as f64);
+            }
+        },
     ),
 ];

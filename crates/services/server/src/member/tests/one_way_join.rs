@@ -41,7 +41,7 @@ pub(super) fn config(name: &str, folder: &Path, advertised: &str) -> Config {
     }
 }
 
-/// Starts the only member of a cluster and writes a few keys. Its log has forgotten them if `snapshot_count` is small.
+/// Starts the only member of a cluster and writes a few keys.
 pub(super) async fn start_leader(config: Config) -> Member {
     let leader = Member::start(config).await.unwrap();
     for key in ["a", "b", "c", "d"] {
@@ -102,24 +102,16 @@ async fn member_joins_although_the_leader_cannot_dial_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_joins_although_it_cannot_dial_the_leader() {
-    for needs_database in [false, true] {
-        let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
-        let folder = folders[0].path();
-        let listener = UnixListener::bind(folder.join("forwarder")).unwrap();
-        let forwarder = tokio::spawn(forward_all_but_raft(listener, folder.join(PEERS)));
-        let leader = start_leader(Config {
-            snapshot_count: needs_database.then_some(2),
-            snapshot_catchup_entries: 1,
-            ..config(LEADER, folder, "forwarder")
-        })
-        .await;
-        let joiner = join(&leader, config(JOINER, folders[1].path(), PEERS)).await;
-        let received = joiner.server.metrics.peers.of(leader.server.local.member_id.0);
-        // A snapshot is counted after raft has got it, so the member can be ready first.
-        let is_counted = || (received.snapshots_received.succeeded.get() > 0) == needs_database;
-        until("a snapshot is received if and only if the log is compacted", is_counted).await;
-        joiner.stop().await;
-        leader.stop().await;
-        forwarder.abort();
-    }
+    let folders = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+    let folder = folders[0].path();
+    let listener = UnixListener::bind(folder.join("forwarder")).unwrap();
+    let forwarder = tokio::spawn(forward_all_but_raft(listener, folder.join(PEERS)));
+    let leader = start_leader(config(LEADER, folder, "forwarder")).await;
+    let joiner = join(&leader, config(JOINER, folders[1].path(), PEERS)).await;
+    let received = joiner.server.metrics.peers.of(leader.server.local.member_id.0);
+    // A snapshot is counted after raft has got it, so the member can be ready first.
+    until("a snapshot is received", || received.snapshots_received.succeeded.get() > 0).await;
+    joiner.stop().await;
+    leader.stop().await;
+    forwarder.abort();
 }

@@ -246,6 +246,8 @@ pub(crate) struct Applying {
     pub(crate) compactions: Histogram,
     pub(crate) index_compactions: Histogram,
     pub(crate) installing: Gauge,
+    /// By [`stages::apply::CaughtUpFrom`].
+    pub(crate) catch_ups: [Counter; 2],
 }
 
 impl Default for Applying {
@@ -266,6 +268,7 @@ impl Default for Applying {
             compactions: of_ms(100 * MILLISECOND, 14),
             index_compactions: of_ms(MILLISECOND / 2, 14),
             installing: Gauge::default(),
+            catch_ups: Default::default(),
         }
     }
 }
