@@ -117,6 +117,7 @@ debian() {
     [[ $(on etcd --version) == *retcd* && $(on etcdctl version) == *" 3.5."* ]] || fail "the binaries are Debian's"
 
     follow_manual purge
+    on getent passwd etcd >/dev/null || fail "purging etcd-server deleted the user"
     power_cycle
     wait_until is_ready
     has_greeting "after purging etcd-server"
@@ -131,6 +132,33 @@ debian() {
     on systemctl is-enabled etcd || fail "purging retcd disabled the service of Debian's package"
     wait_until is_ready
     has_greeting "after purging retcd"
+}
+
+# apt purges Debian's packages in the run that installs ours.
+debian_purge() {
+    new_machine
+    on sh -c 'dpkg --install /downloads/etcd/*.deb'
+    wait_until is_ready
+    put_greeting
+    echo 'ETCD_NAME=mine' >>"$root/etc/default/etcd"
+    on sh -c 'apt-get install --purge /packages/retcd_*.deb' </dev/null
+    [ ! -e "$root/var/lib/dpkg/info/etcd-server.postrm" ] || fail "apt did not purge etcd-server"
+    grep -q '^ETCD_NAME=mine' "$root/etc/default/etcd" || fail "the purge deleted the settings"
+    power_cycle
+    wait_until is_ready
+    has_greeting "after apt install --purge"
+}
+
+# An earlier retcd has left a removed package, under the name of older releases, whose purge deletes the data.
+deb_old_purge() {
+    new_machine
+    install_deb_stand_in etcd 2.2.5 '[ "$1" != purge ] || rm -rf /var/lib/etcd'
+    on dpkg --remove etcd
+    install_deb_stand_in retcd "$last_release"
+    on mkdir -p /var/lib/etcd/default/member
+    install_deb
+    on dpkg --purge etcd
+    on test -d /var/lib/etcd/default/member || fail "purging etcd deleted the data"
 }
 
 # In place of a running etcd that can read retcd's data. The stand-in masks its unit when it is removed, as packages from older versions
