@@ -39,7 +39,7 @@ touch %{buildroot}/etc/etcd/data-dir.conf
 %files -f files
 %defattr(-,root,root)
 %dir /etc/etcd
-%config(noreplace) /etc/etcd/etcd.conf
+%config(noreplace) %attr(0640,root,etcd) /etc/etcd/etcd.conf
 %ghost %attr(0644,root,root) /etc/etcd/data-dir.conf
 # A ghost: rpm must not replace a symbolic link or change the owner of a directory that is there.
 %ghost %dir %attr(0700,etcd,etcd) /var/lib/etcd
@@ -111,6 +111,12 @@ if [ -e /var/lib/retcd.keep-settings ]; then
     fi
     rm /var/lib/retcd.keep-settings
 fi
+# The settings can have secrets, and rpm keeps the mode of a file that was changed. The group may read them, for etcdutl as the member's user.
+for file in /etc/etcd/etcd.conf /etc/etcd/etcd.conf.rpmsave /etc/etcd/etcd.conf.rpmorig; do
+    case $([ ! -f $file ] || stat -Lc %%a $file) in
+        *[4-7]) chgrp etcd $file && chmod 640 $file ;;
+    esac
+done
 [ -e /var/lib/etcd ] || install -d -o etcd -g etcd -m 0700 /var/lib/etcd
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload

@@ -23,6 +23,7 @@ deb() {
     is_named mine
     is_private /var/lib/etcd
     is_private /var/lib/etcd/default
+    hides_settings /etc/default/etcd
     grep -q '^ETCD_SCRUB_INTERVAL=' "$root/etc/default/etcd" || fail "a new installation does not scrub"
     [ "$(on dpkg-query --show --showformat '${Conffiles}' retcd | wc -w)" = 2 ] || fail "settings are no conffile"
     on bash -c 'for tool in etcdctl etcdutl; do . "/usr/share/bash-completion/completions/$tool" || exit; done'
@@ -59,6 +60,7 @@ deb_upgrade() {
     is_stopped || fail "a new installation started the service"
     # A relative path is below the working directory.
     printf 'ETCD_NAME=mine\nETCD_DATA_DIR=relative\n' >>"$root/etc/default/etcd"
+    on sh -c 'chown root: /etc/default/etcd && chmod 644 /etc/default/etcd'
     start_service
     put_greeting
 
@@ -70,6 +72,7 @@ deb_upgrade() {
     [ "$(on dpkg-query --show --showformat '${Version}' retcd)" = "$version" ] || fail "apt did not upgrade the package"
     wait_until is_ready
     has_greeting "after the upgrade"
+    hides_settings /etc/default/etcd
     is_named mine
     [ "$(on ls /var/lib/etcd)" = relative ] || fail "the member does not use its data directory"
 
@@ -87,6 +90,10 @@ deb_old_settings() {
     install_deb
     grep -q '^#ETCD_SCRUB_INTERVAL=' "$root/etc/default/etcd" || fail "the upgrade turned scrubbing on"
     is_stopped || fail "the upgrade started a stopped service"
+
+    on chmod 600 /etc/default/etcd
+    install_deb
+    [ "$(on stat -c %a /etc/default/etcd)" = 600 ] || fail "the upgrade opened the settings to the group"
 }
 
 deb_foreign_unit() { foreign_unit 'dpkg --install /packages/retcd_*.deb' 'dpkg --remove retcd'; }

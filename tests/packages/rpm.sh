@@ -56,6 +56,7 @@ rpm() {
         /usr/share/fish >/dev/null ||
         fail "the package does not own its directories"
     is_private /var/lib/etcd
+    hides_settings /etc/etcd/etcd.conf
     echo 'ETCD_NAME=mine' >>"$root/etc/etcd/etcd.conf"
     on systemctl enable etcd
     start_service
@@ -122,7 +123,9 @@ rpm_update() {
     new_machine
     start_rpm_stand_in retcd "${last_release%-*}" "${last_release#*-}" ''
     on mkdir -p /var/lib/etcd/{default,default.etcd}/member
+    echo AWS_SECRET_ACCESS_KEY=secret >>"$root/etc/etcd/etcd.conf"
     install_rpm
+    hides_settings /etc/etcd/etcd.conf
     grep -q 'several directories' "$root/said" || fail "the update does not mention the other data"
     ! grep -q WARNING "$root/said" || fail "the update warns about etcd 3.4"
     uses_data_dir /var/lib/etcd/default "after the update"

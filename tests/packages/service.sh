@@ -28,6 +28,8 @@ is_named() { [[ $(on etcdctl --command-timeout 60s member list) == *", $1, "* ]]
 
 is_private() { [ "$(on stat -c %U:%a "$1")" = etcd:700 ] || fail "$1 is not etcd's own"; }
 
+hides_settings() { [ "$(on stat -c %U:%G:%a "$1")" = root:etcd:640 ] || fail "$1 is not for root and the group etcd alone"; }
+
 # Replaces the unit's drop-in with these settings. The checks start the service more often than systemd's rate limit allows.
 drop_in() {
     mkdir -p "$root/etc/systemd/system/etcd.service.d"

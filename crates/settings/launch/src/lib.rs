@@ -64,11 +64,20 @@ pub type Variables = BTreeMap<String, String>;
 
 /// A file cannot be read.
 #[derive(Debug, thiserror::Error)]
-#[error("{action} {path}: {}", gotext::system_error(source))]
+#[error("{action} {path}: {}{}", gotext::system_error(source), advice(source))]
 pub struct Error {
     action: &'static str,
     path: String,
     source: std::io::Error,
+}
+
+/// Settings can have secrets, so the packages close them to other users.
+fn advice(error: &std::io::Error) -> &'static str {
+    if error.kind() == std::io::ErrorKind::PermissionDenied {
+        "; run this command as root, or as the user that the file is for"
+    } else {
+        ""
+    }
 }
 
 fn io_error(action: &'static str, path: &Path) -> impl Fn(std::io::Error) -> Error + use<> {
@@ -576,6 +585,14 @@ fn scalar(node: &Node) -> Option<&str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_closed_file_asks_for_another_user() {
+        let text =
+            |kind: std::io::ErrorKind| io_error("read", Path::new("f"))(kind.into()).to_string();
+        assert!(text(std::io::ErrorKind::PermissionDenied).contains("run this command as root"));
+        assert!(!text(std::io::ErrorKind::NotFound).contains("root"));
+    }
 
     #[test]
     fn variables_of_a_pod_expand_up_to_a_limit() {
