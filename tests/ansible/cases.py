@@ -91,7 +91,7 @@ def occupied(admin: Admin) -> None:
 def site(admin: Admin) -> None:
     """The playbook is part of a team's other automation, on hardened machines."""
     install_and_describe(admin, layer.DEB)
-    admin.run("mkdir inventory; git init -q; echo '[defaults]\ninterpreter_python = /opt/chosen' >ansible.cfg")
+    admin.run("mkdir inventory; echo '[defaults]\ninterpreter_python = /opt/chosen' >ansible.cfg")
     for name in MEMBERS:
         admin.network[name].run("""printf '#!/bin/sh\\ntouch /run/chosen; umask 077; exec python3 "$@"' | install /dev/stdin /opt/chosen""")
     admin.run("cp etcd.yml inventory; ansible-playbook -i inventory retcd.cluster.apply | grep 'retcd_secrets_dir: .secrets'")
@@ -103,10 +103,11 @@ def site(admin: Admin) -> None:
         admin.play("apply", fails_with="cannot resolve alias-of-ssh")
     admin.set_host("etcd-3", {"retcd_address": None})
 
-    variables = {"top": "/data", "retcd_secrets_dir": ".secrets", "retcd_settings": {"data-dir": "{{ top }}/{{ inventory_hostname }}/etcd"}}
+    variables = {"top": "/data", "retcd_settings": {"data-dir": "{{ top }}/{{ inventory_hostname }}/etcd"}}
     write(admin.network["admin"].root / "root/site.yml", json.dumps([{"import_playbook": "retcd.cluster.apply", "vars": variables}]))
-    admin.run("ansible-playbook -i inventory site.yml; ansible -i inventory all --list-hosts | grep 'hosts (3)'")
-    admin.run("git add -A inventory; ! git grep --cached -E 'PRIVATE KEY|AGE-SECRET-KEY'")
+    admin.run("git init -q inventory; ansible-playbook -i inventory site.yml; ansible -i inventory all --list-hosts | grep 'hosts (3)'")
+    admin.run("git -C inventory add -A; git -C inventory clean -xdf; cd .local/share/retcd/root/inventory; ls backup.key pki/ca")
+    admin.run("! git -C inventory grep --cached -E 'PRIVATE KEY|AGE-SECRET-KEY'")
     for name in MEMBERS:
         admin.network[name].run(f"test -e /run/chosen -a -d /data/{name}/etcd/member")
 
@@ -158,7 +159,7 @@ def upgrade(admin: Admin) -> None:
     require(admin.run(read_secrets) == secrets, "a key has changed")
     admin.run("git init -q")
     output = " ".join(admin.play("apply --check").split())
-    require(output.count("would stage private keys") == 2, f"pki and backup.key should each get a warning:\n{output[-3000:]}")
+    require(output.count("git can delete or publish") == 2, f"pki and backup.key should each get a warning:\n{output[-3000:]}")
 
 
 def set_up_as_in(admin: Admin, release: layer.Release) -> None:

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::output::Format;
 use crate::spec::Command;
-use crate::{Invocation, Outcome, exposure, print, print_error};
+use crate::{Invocation, Outcome, exposure, print, print_error, work_tree};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Action {
@@ -282,7 +282,17 @@ fn commit(pki: Pki, folder: &str, next: &str) -> Outcome {
     pki.warnings.iter().for_each(|warning| print_error(&format!("Warning: {warning}\n")));
     let rotation = rotation_note(&pki, folder);
     let files = copy_note("settings", pki.updated_files());
+    let mut place = None;
+    let keys = pki.keys_of_new_cas();
+    for key in &keys {
+        let found = work_tree::place_of(key);
+        place =
+            Some(found.map_err(|danger| Failure::error(format!("no key was created: {danger}")))?);
+    }
     let changed = pki.commit().map_err(Failure::error)?;
+    if let Some(place) = place {
+        exposure::protect(&place, Path::new(folder), &keys);
+    }
     exposure::warn(Path::new(folder));
     let folders = copy_note("folders", changed.iter().map(PathBuf::as_path));
     if folders.is_empty() && files.is_empty() {

@@ -40,6 +40,7 @@ mod status;
 mod stream;
 pub mod terminal;
 pub mod version;
+mod work_tree;
 
 use std::ffi::OsString;
 use std::io::Write as _;

@@ -1,9 +1,13 @@
 """Mistakes that the control machine finds by itself."""
 
 import os
+import shutil
 import subprocess
+import tempfile
+from pathlib import Path
 from unittest import mock
 
+from ansible_collections.retcd.cluster.plugins.action import secrets as secrets_action
 from ansible_collections.retcd.cluster.plugins.action import send
 from ansible_collections.retcd.cluster.plugins.plugin_utils import lock, manual, review
 
@@ -99,13 +103,45 @@ class Secrets(Cluster):
         self.run_commands()
         self.assertIn("Move pki and backup.key", review.check_place(self.secrets(), sources)[0])
 
-    def test_secrets_that_git_would_stage_get_a_warning(self):
+    def move_into_work_tree(self):
+        """Returns the default place for new secrets."""
+        home = self.enterContext(tempfile.TemporaryDirectory())
+        self.enterContext(mock.patch.dict(os.environ, HOME=home))
         subprocess.run(["git", "init", "-q", self.directory], check=True)
+        return Path(f"{home}/.local/share/retcd{self.directory}")
+
+    def update_secrets(self):
+        action = mock.Mock(**{"hosts.return_value": self.load(), "_task.args": {}, "_task.check_mode": False})
+        secrets_action.ActionModule.act(action, {"__retcd_plan": vars(self.plan())})
+
+    def test_new_secrets_stay_out_of_a_work_tree(self):
+        outside = self.move_into_work_tree()
+        self.update_secrets()
+        self.assertEqual(sorted(path.name for path in self.directory.iterdir()), [".git", "retcd.deb"])
+        self.assertEqual((self.secrets().pki, self.secrets().check()), (outside / "pki", []))
+        shutil.rmtree(self.directory / ".git")
+        self.assertEqual(self.secrets().pki, outside / "pki")
+        shutil.copytree(outside / "pki", self.directory / "pki")
+        with self.refusing("Set retcd_secrets_dir"):
+            self.load()
+
+    def test_chosen_place_in_a_work_tree_must_be_encrypted(self):
+        self.move_into_work_tree()
+        self.vars["retcd_secrets_dir"] = "sub"
+        with self.refusing("git does not encrypt"):
+            self.update_secrets()
+        self.assertEqual(list((self.directory / "sub").iterdir()), [])
+        self.put(".gitattributes", "sub/** filter=hide")
+        subprocess.run(["git", "-C", self.directory, "config", "filter.hide.clean", "base64"], check=True)
+        self.update_secrets()
+        self.assertEqual((bool(self.secrets().state), self.secrets().check()), (True, []))
+
+    def test_existing_secrets_in_a_work_tree_keep_working_with_a_warning(self):
         self.run_commands()
-        self.assertEqual(self.secrets().check(), [])
-        for name in [".gitignore", "pki/.gitignore", ".git/info/exclude"]:
-            (self.directory / name).unlink()
-        self.assertEqual(["would stage" in warning for warning in self.secrets().check()], [True, True])
+        self.move_into_work_tree()
+        self.run_commands(applications=[{"name": "shop", "read": ["/"]}])
+        self.assertTrue((self.directory / "pki/clients/shop").exists())
+        self.assertEqual(["git can delete or publish" in warning for warning in self.secrets().check()], [True, True])
 
     def test_conflict_in_git(self):
         self.run_commands()

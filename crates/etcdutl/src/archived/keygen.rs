@@ -8,10 +8,10 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use backup_store::Identities;
-use cmdline::{Flag, Kind, flag};
+use cmdline::{Failure, Flag, Kind, flag};
 
 use crate::files::{failure, parent_of};
-use crate::{Invocation, Outcome, exposure, print, print_error};
+use crate::{Invocation, Outcome, exposure, print, work_tree};
 
 pub(crate) const KEYGEN_FLAGS: &[Flag] =
     &[flag("show", Kind::Bool, "false", "only print the public keys of the file, the newest last")];
@@ -24,7 +24,14 @@ pub(crate) fn keygen(invocation: &Invocation<'_>) -> Outcome {
         true => {
             public_keys(path).map_err(|error| failure("read", path.display(), &error))?.join("\n")
         }
-        false => add_key(path).map_err(|error| failure("add a key to", path.display(), &error))?,
+        false => {
+            let place = work_tree::place_of(path)
+                .map_err(|danger| Failure::error(format!("no key was created: {danger}")))?;
+            let public =
+                add_key(path).map_err(|error| failure("add a key to", path.display(), &error))?;
+            exposure::protect(&place, path, &[]);
+            public
+        }
     };
     exposure::warn(path);
     print(&format!("{keys}\n"))
@@ -40,15 +47,7 @@ fn public_keys(path: &Path) -> io::Result<Vec<String>> {
 fn add_key(path: &Path) -> io::Result<String> {
     // A link to a missing file may lead to keys on a volume that is not mounted.
     let (path, old) = match path.symlink_metadata() {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            if let Err(error) = exposure::ignore_in_git(path) {
-                // Without the directory, the key fails below.
-                if error.kind() != io::ErrorKind::NotFound {
-                    print_error(&format!("Warning: cannot add the key to .gitignore: {error}\n"));
-                }
-            }
-            (path.to_owned(), String::new())
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => (path.to_owned(), String::new()),
         Ok(_) | Err(_) => {
             public_keys(path)?;
             (path.canonicalize()?, format!("{}\n", fs::read_to_string(path)?.trim_end()))

@@ -22,8 +22,6 @@ use crate::{Error, format_time, now, refuse, settings};
 
 /// The name of the first client. With authentication, it is etcd's administrator.
 const ADMINISTRATOR: &str = "root";
-/// Only `init` writes it, so that a team can delete it and commit the folder encrypted.
-const GITIGNORE: &str = "# Written by etcdutl, because this folder has private keys.\n*\n";
 /// The certificates of all members are valid for these hosts.
 const LOOPBACK_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 
@@ -119,7 +117,6 @@ impl Pki {
             has_auto_join: false,
         };
         let mut pki = Self::new(folder, state);
-        pki.folder.write(".gitignore".to_owned(), GITIGNORE);
         pki.create_cas()?;
         pki.write_crls()?;
         pki.add_client(ADMINISTRATOR, &ClientOptions { days, ..ClientOptions::default() })?;
@@ -334,6 +331,17 @@ impl Pki {
             }
         }
         files
+    }
+
+    /// If [`Self::commit`] would write new CAs, returns the paths of all keys that it would write.
+    ///
+    /// Other changes return none. The key of a member or a client can be replaced, and gives no more access than the CA keys beside it.
+    pub fn keys_of_new_cas(&self) -> Vec<PathBuf> {
+        let keys = Vec::from_iter(self.folder.changed().filter(|name| name.ends_with("-key.pem")));
+        if !keys.iter().any(|name| name.starts_with("ca/")) {
+            return Vec::new();
+        }
+        keys.into_iter().map(|name| self.folder.root.join(name)).collect()
     }
 
     /// Gives each holder the current CAs and CRLs, and writes all changes. Returns the folders whose machines need new files.

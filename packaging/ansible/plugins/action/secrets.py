@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from ..module_utils.machine import Result
+from ..module_utils.machine import Refusal, Result
 from ..plugin_utils.action import Action
 from ..plugin_utils.secrets import Secrets
 
@@ -27,8 +27,14 @@ class ActionModule(Action):
             secrets.setup_marker.touch()
         before = client_certificates(secrets)
         secrets.record_trust()
-        for command in commands:
-            secrets.etcdutl(*command)
+        try:
+            for command in commands:
+                secrets.etcdutl(*command)
+        except Refusal:
+            # Without CAs, the next run is a setup anyway. A marker that stayed could meet the secrets of a cluster with data.
+            if not (secrets.pki / "ca").exists():
+                secrets.setup_marker.unlink(missing_ok=True)
+            raise
         secrets.record_trust()
         if commands:
             secrets.record_inventory(str(task_vars.get("inventory_file", "")))

@@ -106,7 +106,8 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
     options = {key.removeprefix("retcd_"): value for key, value in checked.validated_parameters.items()}
 
     directory = Path(variables.get("inventory_dir") or ".").absolute()
-    options["secrets_dir"] = directory / Path(options["secrets_dir"]).expanduser()
+    chosen = options["secrets_dir"]
+    options["secrets_dir"] = directory / Path(chosen).expanduser() if chosen else default_secrets_dir(directory)
     package = directory / Path(options["package"]).expanduser()
     if not package.is_file() or not package.name.endswith((".deb", ".rpm", ".tar.gz")):
         raise Refusal(f"retcd_package must be a deb, an rpm or a tar.gz on this machine, and {package} is none.")
@@ -127,6 +128,22 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
     dashed = [str(key) for key in variables if re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)+", str(key))]
     empty = [key for key, value in given.items() if value is None and SPEC[key]["type"] in ("dict", "list")]
     return Host(host, name, address, package, settings, options, dashed, empty)
+
+
+def default_secrets_dir(directory: Path) -> Path:
+    """Existing secrets stay where they are. New ones go beside the inventory, unless that is in a git work tree.
+
+    For the work tree /srv/infra, they go into ~/.local/share/retcd/srv/infra. etcdutl refuses any place that git endangers.
+    """
+    real = directory.resolve()
+    outside = Path.home() / ".local/share/retcd" / real.relative_to("/")
+    for name in ["pki/ca/state.json", "backup.key"]:
+        places = [place for place in (directory, outside) if (place / name).exists()]
+        if len(places) > 1:
+            raise Refusal(f"Both {directory} and {outside} have secrets. Set retcd_secrets_dir to the one with this cluster's newest.")
+        if places:
+            return places[0]
+    return outside if any((above / ".git").exists() for above in (real, *real.parents)) else directory
 
 
 def as_text(key: str, value: object) -> str:

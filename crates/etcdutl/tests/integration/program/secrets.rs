@@ -12,54 +12,141 @@ fn shell(folder: &TempDir, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+const CREATE: [&str; 2] =
+    ["pki init sub/p --initial-cluster a=https://127.0.0.1:2380", "snapshot keygen sub/key"];
+/// Stands for git-crypt.
+const ENCRYPT: &str =
+    "git config filter.hide.clean base64; git config filter.hide.smudge 'base64 -d'
+    printf '%s filter=hide\\n' '**/p/**' '*ey' >.gitattributes";
+
+/// Runs the program with git's default settings. Returns its exit code and its errors.
+fn with_git(folder: &TempDir, line: &str) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_etcdutl"));
+    command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_CONFIG_NOSYSTEM", "1");
+    let (code, _, errors) = run(command.env_remove(VERSION), folder, line);
+    (code, errors)
+}
+
 fn secrets() -> TempDir {
     let folder = tempfile::tempdir().unwrap();
-    shell(&folder, "chmod 700 .; printf '*.log' >.gitignore");
+    shell(&folder, "chmod 700 .");
     for line in ["pki init p --initial-cluster a=https://127.0.0.1:2380", "snapshot keygen [k]ey"] {
-        let (code, _, errors) = etcdutl(&folder, line);
-        assert_eq!((code, errors.as_str()), (0, ""));
+        assert_eq!(with_git(&folder, line), (0, String::new()));
     }
     folder
 }
 
 #[test]
-fn git_stages_no_new_key_even_if_the_repository_comes_later() {
+fn later_repository_neither_cleans_nor_stages_the_keys() {
     let folder = secrets();
-    let staged = shell(&folder, "touch a.log key; git init -q; git add -A; git ls-files");
-    assert_eq!(staged, ".gitignore\nkey\n");
+    shell(
+        &folder,
+        "git init -q; git clean -df; git clean -df; ls '[k]ey' p/ca/client-ca-1-key.pem",
+    );
+    assert_eq!(shell(&folder, "touch key; git add -A; git ls-files"), "key\n");
 }
 
 #[test]
-fn git_stages_no_new_key_after_the_ignore_file_was_reset() {
-    let folder = tempfile::tempdir().unwrap();
-    shell(&folder, "git init -q; mkdir sub; touch .gitignore sub/.gitignore; git add -A");
-    for line in ["snapshot keygen key", "snapshot keygen sub/[k]ey"] {
-        assert_eq!(etcdutl(&folder, line).0, 0);
+fn work_tree_that_does_not_encrypt_gets_no_keys() {
+    for (script, reason) in [
+        ("true".to_owned(), "git does not encrypt"),
+        ("echo '*' >.gitignore".to_owned(), "git does not encrypt"),
+        ("echo '* filter=hide' >.gitattributes".to_owned(), "in this clone"),
+        (
+            "echo '* filter=lfs' >.gitattributes; git config filter.lfs.clean base64".to_owned(),
+            "git does not encrypt",
+        ),
+        (format!("{ENCRYPT}; echo '**/ca/** filter=hide' >.gitattributes"), "git does not encrypt"),
+        (format!("{ENCRYPT}; echo '*key*' >.gitignore"), "git ignores"),
+        ("rm -r .git; echo 'gitdir: missing' >.git".to_owned(), "git cannot tell"),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        shell(&folder, &format!("git init -q; mkdir sub; {script}"));
+        for line in CREATE {
+            let (code, errors) = with_git(&folder, line);
+            assert!(code == 1 && errors.contains(reason), "{script}: {line}: {errors}");
+        }
+        assert_eq!(shell(&folder, "find sub -type f"), "", "{script}");
     }
-    let staged = shell(&folder, "git checkout -q .; touch sub/key; git add -A; git ls-files");
-    assert_eq!(staged, ".gitignore\nsub/.gitignore\nsub/key\n");
+}
+
+#[test]
+fn link_counts_as_its_target() {
+    let folder = tempfile::tempdir().unwrap();
+    shell(
+        &folder,
+        "git init -q tree; mkdir out tree/sub; ln -s ../out tree/out; ln -s tree/sub in",
+    );
+    assert_eq!(with_git(&folder, "snapshot keygen tree/out/key"), (0, String::new()));
+    assert_eq!(with_git(&folder, "snapshot keygen in/key").0, 1);
+}
+
+#[test]
+fn encrypting_work_tree_stages_new_keys_in_a_subfolder() {
+    let folder = tempfile::tempdir().unwrap();
+    shell(&folder, &format!("git init -q; mkdir sub; {ENCRYPT}"));
+    for line in CREATE.into_iter().chain(["pki rotate-ca sub/p trust", "snapshot keygen sub/key"]) {
+        assert_eq!(with_git(&folder, line), (0, String::new()), "{line}");
+    }
+    shell(
+        &folder,
+        "git clean -xdf; git checkout -q .; ls .gitattributes sub/p/ca/client-ca-2-key.pem",
+    );
+    assert_eq!(with_git(&folder, "pki renew sub/p"), (0, String::new()));
+    shell(
+        &folder,
+        "git reset -q --hard; test ! -e sub/key
+        git checkout $(git for-each-ref --format='%(refname)' refs/retcd | tail -n 1) -- .",
+    );
+    assert_eq!(shell(&folder, "grep -c AGE-SECRET sub/key"), "2\n");
+    shell(&folder, "git add -A; ! git grep --cached -E 'PRIVATE KEY|AGE-SECRET'");
+}
+
+#[test]
+fn key_with_a_conflict_is_not_staged() {
+    let folder = secrets();
+    let entry = "printf '100644 %s 2\\t[k]ey' $(git hash-object -w '[k]ey')";
+    shell(
+        &folder,
+        &format!("git init -q; rm .gitignore; {ENCRYPT}; {entry} | git update-index --index-info"),
+    );
+    let (code, errors) = with_git(&folder, "snapshot keygen [k]ey");
+    assert!(code == 1 && errors.contains("has a conflict"), "{errors}");
+}
+
+#[test]
+fn leaked_keys_keep_working_but_are_not_replaced_in_the_same_place() {
+    let folder = secrets();
+    shell(&folder, "git init -q; git add -A --force");
+    for line in ["pki rotate-ca p trust", "snapshot keygen [k]ey"] {
+        let (code, errors) = with_git(&folder, line);
+        assert!(code == 1 && errors.contains("no key was created"), "{line}: {errors}");
+    }
+    shell(&folder, "git diff --exit-code; test ! -e p/ca/client-ca-2-key.pem");
+    for line in ["pki renew p", "pki add-member p b --peer-urls https://127.0.0.2:2380"] {
+        assert_eq!(with_git(&folder, line).0, 0, "{line}");
+    }
 }
 
 #[test]
 fn exposed_keys_get_a_warning() {
-    let filter = "echo '* filter=hide' >.gitattributes";
-    let hide = format!("{filter}; git config filter.hide.clean base64");
-    let decrypted = format!("{hide}; git add -A; rm .gitattributes; touch -d yesterday ?k* p/ca/*");
     for (script, expected) in [
-        ("true", "would stage"),
+        ("true", "git can delete or publish"),
         ("git add -A; echo '*' >.gitignore", "git has private keys"),
-        ("echo '*' >.gitignore", ""),
-        (filter, "would stage"),
-        (&hide, ""),
-        (&format!("{hide}; git add -A"), ""),
-        (&decrypted, "would stage"),
+        ("echo '*' >.gitignore", "git can delete or publish"),
+        (ENCRYPT, ""),
+        (&format!("{ENCRYPT}; git add -A"), ""),
+        (
+            &format!("{ENCRYPT}; git add -A; git config --remove-section filter.hide"),
+            "in this clone",
+        ),
         ("rm -r .git; chmod -R a+rX .", "all users of this machine"),
         ("rm -r .git; chmod -R a+rX ./*", ""),
     ] {
         let folder = secrets();
         shell(&folder, &format!("git init -q; rm .gitignore p/.gitignore; {script}"));
         for line in ["pki list p", "pki add-client p shop", "snapshot keygen --show [k]ey"] {
-            let (code, _, errors) = etcdutl(&folder, line);
+            let (code, errors) = with_git(&folder, line);
             let is_right = errors.contains(expected) && errors.is_empty() == expected.is_empty();
             assert!(code == 0 && is_right, "{script}: {line}: {errors}");
         }

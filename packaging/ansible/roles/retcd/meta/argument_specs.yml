@@ -68,8 +68,10 @@ argument_specs:
         description: Certificates that expire within this many days are renewed.
       retcd_secrets_dir:
         type: str
-        default: .
-        description: The directory with C(pki) and C(backup.key) on the control machine, relative to the inventory.
+        description:
+          - The directory with C(pki) and C(backup.key) on the control machine, relative to the inventory.
+          - By default, it is the inventory's directory. If that is in a git work tree and has no secrets, it is the same path
+            below C(~/.local/share/retcd).
       retcd_etcdutl:
         type: str
         default: etcdutl
