@@ -1,8 +1,12 @@
-{{- $running := int (include "retcd.running-members" .) }}
-{{- $hasScaled := and $running (ne $running (int .Values.members)) }}
+{{- /*
+A release that has had a ready member has a cluster, and never creates another. A member cannot record that outside its volume, so
+each upgrade does. An installation that has not started yet can still be corrected with an upgrade.
+*/}}
+{{- $hasRun := false }}
 {{- if .Release.IsUpgrade }}
-{{- $live := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-members") }}
-{{- $hasScaled = or $hasScaled (dig "data" "ETCD_INITIAL_CLUSTER_STATE" "" $live) }}
+{{- $recorded := dig "data" "ETCD_INITIAL_CLUSTER_STATE" "" (lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-members")) }}
+{{- $ready := dig "status" "readyReplicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
+{{- $hasRun = or $recorded $ready }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
@@ -14,8 +18,7 @@ metadata:
   {{- end }}
 data:
   ETCD_INITIAL_CLUSTER: {{ include "retcd.cluster" . | quote }}
-  {{- if $hasScaled }}
-  # --auto-join ignores this. An older image without that flag would bootstrap a second cluster from the new pods.
+  {{- if $hasRun }}
   ETCD_INITIAL_CLUSTER_STATE: existing
   {{- end }}
   # For the Job in scale-down.yaml.

@@ -52,7 +52,7 @@ pub struct Joiner {
     pub status: JoinerStatus,
     /// Its advertised peer URLs.
     pub peer_urls: Vec<String>,
-    /// `--auto-join-bootstrap`.
+    /// Neither `--auto-join-bootstrap` nor `--initial-cluster-state` forbids a new cluster.
     pub may_bootstrap: bool,
     /// Number of learners that the cluster allows.
     pub learners_max: usize,

@@ -128,7 +128,8 @@ def bootstrap(timeout: int) -> None:
     settings = machine.own_settings()
     alone = f"{settings['ETCD_NAME']}={settings['ETCD_INITIAL_ADVERTISE_PEER_URLS']}"
     # Without its digest, the member gets a restart with its own settings when the others have joined.
-    BOOTSTRAP_SETTINGS.write_text(f"ETCD_AUTO_JOIN_BOOTSTRAP=true\nETCD_INITIAL_CLUSTER={alone}\n{machine.DIGEST}=\n")
+    allowed = "ETCD_AUTO_JOIN_BOOTSTRAP=true\nETCD_INITIAL_CLUSTER_STATE=new"
+    BOOTSTRAP_SETTINGS.write_text(f"{allowed}\nETCD_INITIAL_CLUSTER={alone}\n{machine.DIGEST}=\n")
     BOOTSTRAP_DROP_IN.parent.mkdir(parents=True, exist_ok=True)
     BOOTSTRAP_DROP_IN.write_text(f"[Service]\nEnvironmentFile=-{BOOTSTRAP_SETTINGS}\n")
     try:

@@ -52,8 +52,9 @@ pub enum Wait {
     )]
     NotFirst(String),
     #[error(
-        "no running cluster was found, and --auto-join-bootstrap is false. Start the other members. If none has its data, stop one, and run \
-         `etcdutl snapshot restore --in-place` there"
+        "no running cluster was found, and --auto-join-bootstrap is false or --initial-cluster-state is existing. Start the other members. If \
+         none has its data, stop one, and run `etcdutl snapshot restore --in-place` there. With Helm, install the release again instead, \
+         from a backup"
     )]
     BootstrapForbidden,
     #[error(

@@ -248,7 +248,7 @@ pub(super) async fn finish(
 
 /// Warns whenever the list of the member that may bootstrap lacks further voters. `config` is from before [`prepare`].
 pub(super) async fn watch_initial_cluster(server: Arc<Server>, config: Config) {
-    let may_bootstrap = config.auto_join.is_some_and(|settings| settings.may_bootstrap)
+    let may_bootstrap = may_bootstrap(&config)
         && config.initial_cluster.first().is_some_and(|(name, _)| *name == config.name);
     let listed: Vec<String> =
         config.initial_cluster.iter().flat_map(|(_, urls)| urls).map(ToString::to_string).collect();
@@ -260,7 +260,7 @@ pub(super) async fn watch_initial_cluster(server: Arc<Server>, config: Config) {
             tracing::warn!(
                 missing = missing.join(","),
                 "auto-join: --initial-cluster lacks voters. If this member loses its data while they are down, it may bootstrap a second \
-                 cluster. Add them before its next start, or set --auto-join-bootstrap=false"
+                 cluster. Add them before its next start, or set --initial-cluster-state=existing"
             );
         }
         logged = missing;
@@ -283,6 +283,12 @@ pub(super) async fn record_removal(config: &Config, lock: RecordLock) {
              --auto-join-after-removal"
         );
     }
+}
+
+/// Returns true if the settings let `--auto-join` create a cluster.
+fn may_bootstrap(config: &Config) -> bool {
+    config.initial_cluster_state != ClusterState::Existing
+        && config.auto_join.as_ref().is_some_and(|settings| settings.may_bootstrap)
 }
 
 /// Returns true if a member with a WAL gives up its data and joins again.
@@ -351,7 +357,7 @@ impl<'a> Newcomer<'a> {
                 has_old_data,
             },
             peer_urls: config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect(),
-            may_bootstrap: settings.may_bootstrap,
+            may_bootstrap: may_bootstrap(config),
             learners_max: config.max_learners,
             predecessor_cluster: None,
         };

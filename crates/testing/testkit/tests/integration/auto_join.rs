@@ -34,6 +34,17 @@ fn auto_join_bootstraps_one_cluster_only_when_all_members_have_no_data() {
 }
 
 #[test]
+fn auto_join_does_not_bootstrap_if_the_cluster_state_is_existing() {
+    let mut site = Site::new(1, &["--auto-join"]);
+    site.start(0, &["--initial-cluster-state=existing"]);
+    site.wait_for_log(0, "--initial-cluster-state is existing");
+    site.stop(0);
+    assert!(!site.data(0).join("member/wal").exists());
+    site.start(0, &[]);
+    site.wait_for_voters(0, 1);
+}
+
+#[test]
 fn auto_join_replaces_a_member_that_lost_its_data_but_not_a_live_one() {
     let mut site = Site::running(3, &["--auto-join", NO_HEALTH_CHECK]);
     site.ctl(0, "put k v").unwrap();
