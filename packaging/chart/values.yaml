@@ -64,7 +64,7 @@ backups:
 
 # The backup that a new cluster starts from. A cluster that has data ignores it.
 restore:
-  # Set this to false when the cluster runs. Otherwise a cluster that loses all its volumes returns to this backup.
+  # Set this to false when the cluster runs: the members then no longer mount the backup, and never return to it.
   enabled: true
   # s3://BUCKET/PREFIX, as in backups.url; see `s3`.
   url: ""
@@ -75,7 +75,7 @@ restore:
   # toTime takes the times of `etcdutl snapshot restore --to-time`.
   toTime: ""
   toRevision: ""
-  # A chain from `etcdutl snapshot list`, if several hold that point.
+  # A chain from `etcdutl snapshot list`, if several hold that point, or if the store has a cluster that was restored before.
   chain: ""
   # Name of a Secret whose entry `identity` has the private key for encrypted backups. Delete it after the restore.
   identitySecret: ""

@@ -102,14 +102,33 @@ class Release:
         if self._wait(self._member_ids)[pod] == old_id:
             raise Violation(f"{pod} lost its data, but votes under its old ID")
 
+    def lose_all_volumes(self, reason: str) -> None:
+        """Requires that the members then wait, and that the first logs this reason. Stop the clients first."""
+        self._case.report(f"{self.name}: lose all volumes ...")
+        self._run("kubectl", "scale", f"statefulset/{self.name}", "--replicas=0")
+        kube.wait(lambda: require(not self._member_pods(), "pods are still running"))
+        self._run("kubectl", "delete", "persistentvolumeclaim", *(f"data-{pod}" for pod in self._names()))
+        self._run("kubectl", "scale", f"statefulset/{self.name}", f"--replicas={self.members}")
+
+        def waits() -> None:
+            status = self._namespace.list("statefulsets", "apis/apps/v1")[self.name]["status"]
+            if status.get("readyReplicas"):
+                raise Violation("a member is ready although all volumes were lost")
+            first = self._member_pods().get(f"{self.name}-0", {})
+            require(first.get("status", {}).get("phase") == "Running", "the first pod does not run")
+            require(reason in self._run("kubectl", "logs", f"{self.name}-0"), f"the first member has not logged: {reason}")
+
+        kube.wait(waits)
+
     def archive(self) -> None:
         """Waits until the backup store has all acknowledged writes."""
         with self._operation("archive the log"):
             self.wait_for_archive()
 
-    def uninstall(self) -> None:
+    def uninstall(self, has_clients: bool = True) -> None:
         """Deletes the release and the members' volumes."""
-        self.stop_clients()
+        if has_clients:
+            self.stop_clients()
         self._run("helm", "uninstall", self.name)
         self._run("kubectl", "delete", "persistentvolumeclaim", *(f"data-{pod}" for pod in self._names()))
 

@@ -103,6 +103,39 @@ def restore_briefly(case: Case) -> None:
     Release(case, "earlier", history).install(3, restore=store | {"toTime": point}, **values)
 
 
+def lose_everything(case: Case, members: int = 3) -> None:
+    """After a loss of all volumes, the members serve neither an empty state nor that of an earlier restore."""
+    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    case.namespace.create("PersistentVolumeClaim", "archive", spec=spec)
+    backups = {"claim": "archive", "logInterval": "1s"}
+
+    def archive_and_lose(release: Release, reason: str) -> None:
+        release.stop_clients()
+        release.wait_for_archive()
+        release.lose_all_volumes(reason)
+        release.uninstall(has_clients=False)
+
+    source = Release(case)
+    source.install(members, backups=backups)
+    archive_and_lose(source, "it has the backups of an earlier cluster")
+    restored = Release(case, "restored", source.history.fork())
+    restored.install(members, backups=backups, restore={"claim": "archive"})
+    archive_and_lose(restored, "a cluster has been restored from it before")
+
+
+def lose_everything_alone(case: Case) -> None:
+    lose_everything(case, members=1)
+
+
+def lose_everything_after_upgrade(case: Case) -> None:
+    """Without backups, the upgrade has recorded that the release has a cluster."""
+    release = Release(case)
+    release.install(1)
+    release.scale(1)
+    release.stop_clients()
+    release.lose_all_volumes("--initial-cluster-state is existing")
+
+
 def split_is_detected(case: Case) -> None:
     """Proves that the checks can fail: the first chart starts a second cluster when it scales from one member to three."""
     release = Release(case)

@@ -156,6 +156,7 @@ impl Member {
             if member.joins_automatically() {
                 member.auto_join = Some(member.read_auto_join(password_file)?);
             } else {
+                member.check_no_restore_url()?;
                 member.snapshot = member.find_snapshot()?;
             }
         }
@@ -320,6 +321,23 @@ impl Member {
             .map(|host| format!("{host}={scheme}://{host}:{port}"))
             .collect();
         self.variables.insert("ETCD_INITIAL_CLUSTER".to_owned(), members.join(","));
+    }
+
+    /// Returns true if the member has a backup store and no data, and may create a cluster from `--initial-cluster`.
+    pub(crate) fn may_bootstrap_beside_backups(&self) -> bool {
+        let is_set = |flag| self.value(flag).is_some_and(|value| !value.is_empty());
+        is_set("backup-url")
+            && self.value("initial-cluster-state") != Some("existing")
+            && !["discovery", "discovery-srv", "discovery-endpoints"].into_iter().any(is_set)
+            && !data_dir::has_data(&self.data_dir())
+    }
+
+    /// Refuses to start empty in place of a restore that needs `--auto-join`.
+    fn check_no_restore_url(&self) -> Result<()> {
+        if self.text("ETCD_RESTORE_URL").is_some() && !data_dir::has_data(&self.data_dir()) {
+            bail!("ETCD_RESTORE_URL needs ETCD_AUTO_JOIN=true: set that, or remove the variable");
+        }
+        Ok(())
     }
 
     /// Returns the path of the snapshot that a new member starts from.

@@ -122,6 +122,7 @@ fn refuse(args: &[String], notices: &[Notice], why: &str, lacks_client_urls: boo
 ///
 /// With `--auto-join` it prints whether this member bootstraps; see [`server::ask_auto_join`]. After `new` and `added-without-auth`,
 /// it answers the probes until its standard input is closed, so that the caller has time to restore a backup and enable authentication.
+/// That caller names the backup in `RETCD_PLANNED_RESTORE_URL` and `RETCD_PLANNED_RESTORE_CHAIN`.
 fn ask_peers(config: &server::Config) -> ExitCode {
     // The log goes to standard error, whatever the flags say.
     log::install_default(log::Level::Info);
@@ -136,8 +137,13 @@ fn ask_peers(config: &server::Config) -> ExitCode {
     };
     let ask = || -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let chain = std::env::var("RETCD_PLANNED_RESTORE_CHAIN").ok();
+        let url = std::env::var("RETCD_PLANNED_RESTORE_URL").ok();
+        let restore = url.map(|url| server::PlannedRestore { url, chain });
         let asked = match &config.auto_join {
-            Some(settings) => runtime.block_on(server::ask_auto_join(config, settings, report)),
+            Some(settings) => {
+                runtime.block_on(server::ask_auto_join(config, settings, restore, report))
+            }
             None => runtime.block_on(server::ask_peers(config)).map(print),
         };
         runtime.shutdown_background();

@@ -197,7 +197,7 @@ impl Catalog {
     }
 
     /// Returns true if `new` was restored from `old`, or from a related timeline while `old` existed.
-    fn follows(&self, new: usize, old: usize) -> bool {
+    pub(crate) fn follows(&self, new: usize, old: usize) -> bool {
         let predecessors = self
             .lineages(new)
             .flat_map(|lineage| &lineage.parent)

@@ -1,10 +1,10 @@
 //! The container's settings for a member with `--auto-join`: its credentials, and the backup from which a new cluster starts.
 //!
-//! The `ETCD_RESTORE_` variables are read only with `--auto-join`. Without it, nothing tells a new cluster from a lost volume.
+//! The `ETCD_RESTORE_` variables need `--auto-join`. Without it, nothing tells a new cluster from a lost volume.
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 
 use super::{Member, variable_of};
 
@@ -24,6 +24,8 @@ pub(crate) struct AutoJoin {
     /// Arguments of `etcdutl snapshot restore` that name the backup, if a new cluster starts from one. An error concerns only the
     /// member that bootstraps.
     pub(crate) backup: Option<Result<Vec<String>>>,
+    /// Variables that tell `etcd ask-peers` about that restore. It allows one from the member's own backup store.
+    pub(crate) planned: Vec<(&'static str, String)>,
 }
 
 impl Member {
@@ -52,20 +54,40 @@ impl Member {
                 None => self.set_default("auto-join-password", &password),
             }
         }
-        let backup = self.backup_arguments()?;
+        let mut backup = self.backup_arguments()?;
+        let planned = self.planned_restore();
         let flags = ["url", "s3-instance-credentials"].iter().chain(&POINT_FLAGS).chain(&S3_FLAGS);
         let known: Vec<_> = flags.map(|flag| variable_of(&format!("restore-{flag}"))).collect();
         let names = self.variables.keys().filter(|name| name.starts_with(PREFIX));
         for name in names.cloned().collect::<Vec<_>>() {
             if !known.contains(&name) {
-                self.notes.push(format!(
-                    "{name} has no effect: the variables of a restore are {}",
+                let note = format!(
+                    "{name} is unknown: the variables of a restore are {}",
                     known.join(", ")
-                ));
+                );
+                // The cluster would start empty, or at another point.
+                backup = Some(Err(anyhow!("{note}")));
+                self.notes.push(note);
             }
             self.remove(&name);
         }
-        Ok(AutoJoin { backup })
+        Ok(AutoJoin { backup, planned })
+    }
+
+    fn planned_restore(&self) -> Vec<(&'static str, String)> {
+        let mut planned = Vec::new();
+        // At another server, the same URL is another store.
+        let endpoint = self.text("ETCD_RESTORE_S3_ENDPOINT");
+        if endpoint.is_some() && endpoint != self.value("backup-s3-endpoint") {
+            return planned;
+        }
+        let named = |name, source| self.text(source).map(|value| (name, value.to_owned()));
+        planned.extend(named("RETCD_PLANNED_RESTORE_URL", "ETCD_RESTORE_URL"));
+        // Indexes begin again after a restore, so an index that has stayed set can fit a newer chain. That chain then proves nothing.
+        if self.text("ETCD_RESTORE_TO_INDEX").is_none() {
+            planned.extend(named("RETCD_PLANNED_RESTORE_CHAIN", "ETCD_RESTORE_CHAIN"));
+        }
+        planned
     }
 
     fn backup_arguments(&self) -> Result<Option<Result<Vec<String>>>> {

@@ -270,8 +270,10 @@ fn image_restores_a_backup_only_with_auto_join() {
         ("ETCD_BACKUP_S3_REGION", "there"),
         ("ETCD_BACKUP_S3_ENDPOINT", "http://s3:1"),
     ];
-    assert!(member(&[], &given).unwrap().auto_join.is_none());
+    assert!(member(&[], &given).unwrap_err().to_string().contains("needs ETCD_AUTO_JOIN"));
     let member = member(&["--auto-join"], &given).unwrap();
+    let planned = &member.auto_join.as_ref().unwrap().planned;
+    assert_eq!(*planned, [("RETCD_PLANNED_RESTORE_URL", "s3://b/p".to_owned())]);
     assert_eq!(member.removed.len(), 4);
     assert_eq!(
         member.auto_join.unwrap().backup.unwrap().unwrap(),
@@ -287,13 +289,16 @@ fn image_needs_the_name_of_the_snapshot_only_to_bootstrap() {
 }
 
 #[test]
-fn unknown_chart_values_and_restore_variables_are_logged() {
+fn chart_warnings_are_logged() {
     let warned = member(&[], &[("RETCD_CHART_WARNINGS", "first\nsecond")]).unwrap();
     assert_eq!(warned.notes, ["first", "second"]);
+}
+
+#[test]
+fn unknown_restore_variable_prevents_only_the_bootstrap() {
     let given = [("ETCD_RESTORE_URL", "/backups"), ("ETCD_RESTORE_TIME", "@1")];
-    let notes = member(&["--auto-join"], &given).unwrap().notes;
-    assert!(
-        notes.len() == 1 && notes[0].starts_with("ETCD_RESTORE_TIME has no effect"),
-        "{notes:?}"
-    );
+    let member = member(&["--auto-join"], &given).unwrap();
+    let error = member.auto_join.unwrap().backup.unwrap().unwrap_err().to_string();
+    assert!(error.starts_with("ETCD_RESTORE_TIME is unknown"), "{error}");
+    assert_eq!(member.notes, [error]);
 }

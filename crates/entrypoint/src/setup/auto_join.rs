@@ -8,11 +8,13 @@
 
 use std::fs;
 use std::io::{BufRead as _, BufReader};
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
+use super::restored_mark::restore_once;
 use super::snapshot::{allow_missing, remove_empty_member, restore_command};
 use super::{POLL, Signals, authentication, create_data_dir, stop};
 use crate::member::{AutoJoin, Member};
@@ -21,6 +23,7 @@ use crate::member::{AutoJoin, Member};
 pub(super) fn prepare(member: &mut Member, settings: &AutoJoin, signals: &Signals) -> Result<()> {
     let mut command = Command::new("etcd");
     member.configure(command.arg("ask-peers"));
+    command.envs(settings.planned.iter().cloned());
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut asking = command.spawn().context("run etcd")?;
     let prepared = read_verdict(&mut asking, signals)
@@ -40,7 +43,8 @@ fn follow_verdict(
             member.bootstrap_alone();
             if let Some(backup) = &settings.backup {
                 let backup = backup.as_ref().map_err(|error| anyhow!("{error:#}"))?;
-                restore(member, backup, signals)?;
+                let source = Path::new(backup.first().context("the restore has no source")?);
+                restore_once(member, source, || restore(member, backup, signals))?;
             }
         }
         // A first start may have been interrupted, or the password is new in an existing cluster.

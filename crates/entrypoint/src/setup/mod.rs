@@ -4,6 +4,7 @@
 
 mod authentication;
 mod auto_join;
+mod restored_mark;
 mod snapshot;
 
 use std::fs::DirBuilder;
@@ -28,7 +29,8 @@ pub(crate) fn run(member: &mut Member) -> Result<()> {
     let auto_join = member.auto_join.take();
     let restores = member.snapshot.is_some()
         || auto_join.as_ref().is_some_and(|auto_join| auto_join.backup.is_some());
-    if !restores && member.root_password.is_none() {
+    let checks_store = auto_join.is_none() && member.may_bootstrap_beside_backups();
+    if !restores && !checks_store && member.root_password.is_none() {
         return Ok(());
     }
     let signals = Signals::register()?;
@@ -38,6 +40,8 @@ pub(crate) fn run(member: &mut Member) -> Result<()> {
     }
     if let Some(snapshot) = member.snapshot.take() {
         snapshot::restore(member, &snapshot, &signals)?;
+    } else if checks_store {
+        snapshot::check_store(member, &signals)?;
     }
     if let Some(password) = &member.root_password {
         authentication::enable(member, password, &signals)?;

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::restored_mark::restore_once;
 use super::{Signals, create_data_dir};
 use crate::member::Member;
 
@@ -48,10 +49,18 @@ pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -
         ),
         other => bail!("unexpected output of etcd ask-peers: {other:?}"),
     }
-    let status = signals
-        .wait(&mut restore_command(member, &data).arg(snapshot).spawn().context("run etcdutl")?)?;
-    ensure!(status.success(), "etcdutl could not restore {}: {status}", snapshot.display());
-    Ok(())
+    restore_once(member, snapshot, || {
+        let mut command = restore_command(member, &data);
+        let status = signals.wait(&mut command.arg(snapshot).spawn().context("run etcdutl")?)?;
+        ensure!(status.success(), "etcdutl could not restore {}: {status}", snapshot.display());
+        Ok(())
+    })
+}
+
+/// Fails if the member would create an empty cluster beside the backups of an earlier one. If a peer knows this member, `etcd` decides.
+pub(super) fn check_store(member: &Member, signals: &Signals) -> Result<()> {
+    let data = create_data_dir(&member.data_dir())?;
+    ask_peers(member, &data, signals).map(drop)
 }
 
 /// Removes the empty folders that a refused or interrupted start leaves behind.
@@ -83,9 +92,10 @@ pub(super) fn restore_command(member: &Member, data: &Path) -> Command {
     command
 }
 
-/// Returns the output of `etcd ask-peers`, which waits until a majority of the members is there.
+/// Returns the output of `etcd ask-peers`, which waits until a majority of the members is there, and checks the backup store.
 fn ask_peers(member: &Member, data: &Path, signals: &Signals) -> Result<String> {
-    if !member.value("initial-cluster").is_some_and(|members| members.contains(',')) {
+    let has_peers = member.value("initial-cluster").is_some_and(|members| members.contains(','));
+    if !has_peers && member.value("backup-url").is_none() {
         return Ok("new".to_owned());
     }
     let scratch = data.join(SCRATCH);
@@ -97,7 +107,7 @@ fn ask_peers(member: &Member, data: &Path, signals: &Signals) -> Result<String> 
     allow_missing(fs::remove_dir_all(&scratch))
         .with_context(|| format!("remove {}", scratch.display()))?;
     let status = status?;
-    ensure!(status.success(), "etcd could not ask the other members: {status}");
+    ensure!(status.success(), "the member does not start, for the reason above: {status}");
     let mut verdict = String::new();
     let mut output = child.stdout.take().context("etcd has no output")?;
     output.read_to_string(&mut verdict).context("read the output of etcd")?;

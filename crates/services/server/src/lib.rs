@@ -46,5 +46,6 @@ pub use driver::Failure;
 pub use member::ask_peers::{Verdict, ask_peers};
 pub use member::auto_join::ask_auto_join;
 pub use member::bootstrap::StartError;
+pub use member::earlier_cluster::PlannedRestore;
 pub use member::{BoundMember, Member, ReloadHandle, RunError, signal, systemd};
 pub use v2_proxy::run_v2_proxy;

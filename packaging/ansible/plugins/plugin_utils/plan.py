@@ -211,7 +211,8 @@ def find_obstacle(survey: Survey, plan: Plan) -> str:
         return (
             "The machines are prepared, but none that SSH reaches has the cluster's data. First check for machines that are off, and "
             "volumes that are not mounted. If the data is lost, run `etcdutl snapshot restore --in-place` on "
-            "one: docs/tasks/restore-cluster.md. For an empty cluster instead, add -e retcd_bootstrap=true."
+            "one: docs/tasks/restore-cluster.md. For an empty cluster instead, add -e retcd_bootstrap=true. "
+            "That needs a retcd_backup_url without backups."
         )
     return "" if plan.awaited else f"{NO_QUORUM} See docs/outage.md."
 

@@ -107,3 +107,27 @@ fn later_restore_is_the_latest_with_a_lower_bump_and_without_its_parent() {
     archive.remove(Name::Manifest(original));
     assert_eq!(archive.chosen(Target::Latest), Some(second));
 }
+
+#[test]
+fn new_cluster_needs_an_empty_archive_or_a_restore_that_has_not_been_done() {
+    let check = |archive: &Archive, first_state| archive.catalog().check_new_cluster(first_state);
+    let mut archive = Archive::default();
+    assert_eq!(check(&archive, FirstState::Unrelated), Ok(()));
+
+    let original = archive.recorded(1, &Origin::default(), point(10, 10, 10), 0);
+    assert_eq!(check(&archive, FirstState::Unrelated), Err(Outdated::HasHistory));
+    assert_eq!(check(&archive, FirstState::Restored(None)), Ok(()));
+    assert_eq!(check(&archive, FirstState::Restored(Some(original.chain))), Ok(()));
+
+    let mut damaged = archive.clone();
+    damaged.remove(original.snapshot_name());
+    assert_eq!(check(&damaged, FirstState::Unrelated), Err(Outdated::HasHistory));
+
+    // The clock of the restored cluster is behind.
+    let origin = MemberState::restored_from(&original, 100, &archive.catalog()).origin;
+    let restored = archive.recorded(2, &origin, point(5, 100, 5), 0).chain;
+    let refused = Err(Outdated::RestoredBefore(restored));
+    assert_eq!(check(&archive, FirstState::Restored(None)), refused);
+    assert_eq!(check(&archive, FirstState::Restored(Some(original.chain))), refused);
+    assert_eq!(check(&archive, FirstState::Restored(Some(restored))), Ok(()));
+}

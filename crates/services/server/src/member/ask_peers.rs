@@ -22,6 +22,7 @@ use ids::{ClusterId, MemberId};
 use peer::{Answer, MemberRow, PeerClient, answers};
 
 use super::bootstrap::StartError;
+use super::earlier_cluster;
 use super::tls_setup::MemberTls;
 use super::waiting::Waiting;
 use crate::config::Config;
@@ -82,7 +83,8 @@ struct Identity {
 /// Asks the other members until there is a verdict, however long that takes.
 ///
 /// # Errors
-/// `--initial-cluster` does not name this member, a certificate cannot be used, or a peer listener cannot be opened.
+/// `--initial-cluster` does not name this member, a certificate cannot be used, or a peer listener cannot be opened. Or the member
+/// would create a cluster, but its backup store has an earlier cluster.
 pub async fn ask_peers(config: &Config) -> Result<Verdict, StartError> {
     let own = Identity::new(config).ok_or_else(|| StartError::System {
         what: "find this member in --initial-cluster",
@@ -101,6 +103,14 @@ pub async fn ask_peers(config: &Config) -> Result<Verdict, StartError> {
     loop {
         let replies = ask_all(config, &own, &client).await;
         if let Some(verdict) = decide(&replies) {
+            if verdict == Verdict::New {
+                earlier_cluster::check_none(config, None).await.map_err(|why| {
+                    StartError::System {
+                        what: "create a cluster",
+                        source: std::io::Error::other(why),
+                    }
+                })?;
+            }
             return Ok(verdict);
         }
         for (name, reply) in &replies {

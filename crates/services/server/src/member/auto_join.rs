@@ -11,6 +11,8 @@
 //! [`automation::join`] makes the decisions, [`join_client`] talks to the other members, [`Waiting`] and [`Probes`] respond meanwhile, and
 //! [`record`] keeps the progress on disk. A member does the same once [after a reset](after_reset), also without the flag.
 //!
+//! A member bootstraps only if its backup store has [no earlier cluster](super::earlier_cluster).
+//!
 //! The process may be killed at any point. Until it has a WAL, the next start begins again: it removes the learner that the last one
 //! added, because it cannot know whether that id has acknowledged entries. After that, the record says what is left to do.
 //!
@@ -40,6 +42,7 @@ use self::record::Record;
 pub(super) use self::record::RecordLock;
 use super::ask_peers::Verdict;
 use super::bootstrap::{self, StartError};
+use super::earlier_cluster::{self, PlannedRestore};
 use super::joining::{self, Joining};
 use super::probes::Probes;
 use super::serve::Listeners;
@@ -57,6 +60,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A reason for waiting is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// A backup store that has forbidden a new cluster is listed again after this time.
+const STORE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns the settings for [`prepare`] and [`finish`].
 pub(super) async fn settings_for_joining(config: &Config) -> Result<Config, StartError> {
@@ -153,6 +158,7 @@ async fn enter(
 pub async fn ask_auto_join(
     config: &Config,
     settings: &AutoJoin,
+    restore: Option<PlannedRestore>,
     report: impl AsyncFnOnce(Verdict),
 ) -> Result<(), StartError> {
     // These calls read files, but nothing is served yet.
@@ -170,6 +176,7 @@ pub async fn ask_auto_join(
     }
     let tls = MemberTls::load(config)?;
     let mut newcomer = Newcomer::new(config, settings, &tls.dialler, record.as_ref())?;
+    newcomer.restore = restore;
     if newcomer.joiner.status.first != config.name && settings.password.is_none() {
         report(Verdict::Added).await;
         return Ok(());
@@ -324,6 +331,10 @@ struct Newcomer<'a> {
     requests: Requests<'a>,
     dials: watch::Sender<Dials>,
     rounds: Rounds,
+    /// The source of the new cluster's data, if this member bootstraps.
+    restore: Option<PlannedRestore>,
+    /// When and why the backup store last forbade a new cluster.
+    store_refusal: Option<(Instant, Wait)>,
 }
 
 impl<'a> Newcomer<'a> {
@@ -369,6 +380,8 @@ impl<'a> Newcomer<'a> {
             requests,
             dials: watch::Sender::new(Dials::new(config.election)),
             rounds: Rounds::new(),
+            restore: None,
+            store_refusal: None,
         })
     }
 
@@ -393,13 +406,12 @@ impl<'a> Newcomer<'a> {
     async fn find_quorum(&mut self, probes: &Probes) -> Option<(Cluster, Vec<Member>)> {
         probes.set_reason(CHECK, "looking for the cluster");
         loop {
-            let wait = match join::survey(&self.joiner, &self.requests.ask_peers().await) {
-                Ok(Found::NoCluster) => {
-                    match self.dials.borrow().check_none(self.rounds.begun.elapsed()) {
-                        Ok(()) => return None,
-                        Err(wait) => wait,
-                    }
-                }
+            let found = join::survey(&self.joiner, &self.requests.ask_peers().await);
+            let wait = match found {
+                Ok(Found::NoCluster) => match self.check_no_other_cluster().await {
+                    Ok(()) => return None,
+                    Err(wait) => wait,
+                },
                 Ok(Found::Cluster(cluster)) => match self.requests.list(&cluster).await {
                     Ok(members) => return Some((cluster, members)),
                     Err(wait) => wait,
@@ -409,6 +421,27 @@ impl<'a> Newcomer<'a> {
             probes.set_reason(CHECK, &wait.to_string());
             self.rounds.pause(&wait).await;
         }
+    }
+
+    /// Checks for a cluster that the listed members do not show: one that dials this member, or one that has left backups.
+    async fn check_no_other_cluster(&mut self) -> Result<(), Wait> {
+        self.check_not_dialled()?;
+        if let Some((time, wait)) = &self.store_refusal
+            && time.elapsed() < STORE_INTERVAL
+        {
+            return Err(wait.clone());
+        }
+        if let Err(why) = earlier_cluster::check_none(self.config, self.restore.as_ref()).await {
+            let wait = Wait::Refused(why);
+            self.store_refusal = Some((Instant::now(), wait.clone()));
+            return Err(wait);
+        }
+        // The listing can take a minute.
+        self.check_not_dialled()
+    }
+
+    fn check_not_dialled(&self) -> Result<(), Wait> {
+        self.dials.borrow().check_none(self.rounds.begun.elapsed())
     }
 
     /// Returns when the member was added as a learner, or with `None` if it is to bootstrap.

@@ -12,6 +12,7 @@
 pub(crate) mod ask_peers;
 pub(crate) mod auto_join;
 pub(crate) mod bootstrap;
+pub(crate) mod earlier_cluster;
 #[cfg(test)]
 pub(crate) mod faulty;
 pub(crate) mod first_election;

@@ -281,6 +281,66 @@ fn auto_join_in_the_image_restores_and_enables_authentication_only_at_the_bootst
 }
 
 #[test]
+fn auto_join_in_the_image_serves_no_empty_or_outdated_state_beside_its_backups() {
+    let mut site = Site::new(1, &["--auto-join", "--election-timeout=500"]);
+    let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
+    let store = site.path("store");
+    let store = store.to_str().unwrap();
+    let write_and_lose = |site: &mut Site, value: &str| {
+        site.ctl(0, &format!("put k {value}")).unwrap();
+        site.wait_until(0, "it has taken a backup", || site.ctl(0, "snapshot create").is_ok());
+        site.lose_data(0);
+    };
+    let mut variables = vec![("ETCD_BACKUP_URL", store)];
+    site.start_program(0, &entrypoint, &[], &variables);
+    site.wait_for_voters(0, 1);
+    write_and_lose(&mut site, "first");
+    site.start_program(0, &entrypoint, &[], &variables);
+    site.wait_for_log(0, "it has the backups of an earlier cluster");
+    site.stop(0);
+
+    variables.push(("ETCD_RESTORE_URL", store));
+    site.start_program(0, &entrypoint, &[], &variables);
+    site.wait_for_value(0, "first");
+    write_and_lose(&mut site, "second");
+    site.start_program(0, &entrypoint, &[], &variables);
+    site.wait_for_log(0, "To leave those backups behind");
+    site.stop(0);
+
+    // The message names the chain that lifts the refusal.
+    let log = site.log(0);
+    let (_, rest) = log.split_once("latest backup is chain ").unwrap();
+    variables.push(("ETCD_RESTORE_CHAIN", rest.split('.').next().unwrap()));
+    let with_old_index = [variables.as_slice(), &[("ETCD_RESTORE_TO_INDEX", "5")]].concat();
+    let refusals = |site: &Site| site.log(0).matches("latest backup is chain").count();
+    let before = refusals(&site);
+    site.start_program(0, &entrypoint, &[], &with_old_index);
+    site.wait_until(0, "it refuses again", || refusals(&site) > before);
+    site.stop(0);
+    site.start_program(0, &entrypoint, &[], &variables);
+    site.wait_for_value(0, "second");
+}
+
+#[test]
+fn image_without_auto_join_creates_no_empty_cluster_beside_its_backups() {
+    let mut site = Site::new(3, &["--election-timeout=500"]);
+    let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
+    let store = site.path("store");
+    let variables = [("ETCD_BACKUP_URL", store.to_str().unwrap())];
+    (0..2).for_each(|member| site.start_program(member, &entrypoint, &[], &variables));
+    site.wait_until(0, "it accepts writes", || site.ctl(0, "put k v").is_ok());
+    site.wait_until(0, "it has taken a backup", || site.ctl(0, "snapshot create").is_ok());
+    // These backups are those of its own cluster.
+    site.start_program(2, &entrypoint, &[], &variables);
+    site.wait_for_value(2, "v");
+
+    (0..3).for_each(|member| site.lose_data(member));
+    (0..3).for_each(|member| site.start_program(member, &entrypoint, &[], &variables));
+    let has_refused = |member| site.log(member).contains("the backups of an earlier cluster");
+    testenv::wait_until("a member refuses", || (0..3).any(has_refused));
+}
+
+#[test]
 fn auto_join_in_the_image_enables_authentication_in_a_cluster_that_has_none() {
     let mut site = Site::running(3, &["--auto-join", "--bcrypt-cost=4", NO_HEALTH_CHECK]);
     let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
