@@ -202,6 +202,16 @@ scripts() {
     saved=(daily.db*)
     [ "${saved[*]}" = 'daily.db daily.db.revision-1000' ] || fail "the chart's job left ${saved[*]}"
 
+    # So is the snapshot of another cluster, although this one has passed its revision.
+    start_member 4 ETCD_INITIAL_CLUSTER=m4=http://127.0.0.4:2380
+    eventually at 4 --user "root:$ETCD_ROOT_PASSWORD" snapshot save other.db
+    stop_member 4
+    at 1 --user "root:$ETCD_ROOT_PASSWORD" put key value
+    cp other.db weekly.db
+    RETCD_CHART_REPLACES=weekly.db ETCDCTL_ENDPOINTS=127.0.0.1:2379 ETCDCTL_USER="root:$ETCD_ROOT_PASSWORD" \
+        "$scripts/entrypoint.sh" etcdctl snapshot save weekly.db
+    cmp other.db weekly.db.revision-*
+
     in_pod 3 "$scripts/prestop.sh"
     # The first pod stays too. It waits for the other pods, so it runs in the background.
     in_pod 1 ETCD_NAME=kv-0 MY_STS_NAME=kv ETCD_CLUSTER_DOMAIN=test ETCD_AUTO_JOIN=true ETCD_AUTO_JOIN_AFTER_REMOVAL=true \

@@ -72,10 +72,12 @@ fn run(mut arguments: Vec<String>) -> Result<std::convert::Infallible> {
         add_password_file(&mut command)?;
         let replaced = std::env::var_os(old_snapshots::REPLACED_FILE).map(PathBuf::from);
         if let Some(path) = replaced.filter(|path| path.exists()) {
-            let mut etcdctl = Command::new("etcdctl");
-            add_password_file(&mut etcdctl)?;
-            let revision = old_snapshots::cluster_revision(etcdctl);
-            old_snapshots::keep_if_ahead(&path, revision.context("read the cluster's revision")?)?;
+            let current = old_snapshots::State::of_cluster(|| {
+                let mut etcdctl = Command::new("etcdctl");
+                add_password_file(&mut etcdctl)?;
+                Ok(etcdctl)
+            });
+            old_snapshots::keep_if_other(&path, &current.context("read the cluster's state")?)?;
         }
     }
     Err(command.exec()).with_context(|| format!("run {program}"))

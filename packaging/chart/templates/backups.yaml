@@ -55,7 +55,7 @@ spec:
               # The old snapshot is replaced only when the new one is complete.
               args: [etcdctl, snapshot, save, /backups/{{ $file }}.db]
               env:
-                # The entrypoint keeps a snapshot that is ahead of the cluster under another name.
+                # The entrypoint keeps a snapshot of another state under another name.
                 - name: RETCD_CHART_REPLACES
                   value: /backups/{{ $file }}.db
                 - name: ETCDCTL_ENDPOINTS

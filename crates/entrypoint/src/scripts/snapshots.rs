@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 
 use super::run;
 use super::settings::Settings;
-use crate::old_snapshots::{file_revision, keep_if_ahead};
+use crate::old_snapshots::{State, keep_if_other};
 
 /// The file name of a snapshot, in UTC. Names sort by time.
 const NAME_FORMAT: &str = "db-%Y-%m-%d_%H-%M";
@@ -38,7 +38,11 @@ pub(crate) fn snapshot() -> Result<()> {
             run(settings.etcdctl(&endpoint).args(["snapshot", "save"]).arg(directory.join(&name)))
         });
         match saved {
-            Ok(()) => return delete_old(directory, &name, limit),
+            Ok(()) => {
+                let current = State::of_file(&directory.join(&name))
+                    .context("check the new snapshot; the old snapshots are kept")?;
+                return delete_old(directory, &name, &current, limit);
+            }
             Err(error) => eprintln!("entrypoint: no snapshot from {endpoint}: {error:#}"),
         }
     }
@@ -58,8 +62,8 @@ fn delete_partial(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the new snapshot and the `limit` latest of the others, and those that are ahead of it. Files with other names stay, and do not count.
-fn delete_old(directory: &Path, new: &str, limit: usize) -> Result<()> {
+/// Keeps the new snapshot and the `limit` latest of the others, and those of another state. Files with other names stay, and do not count.
+fn delete_old(directory: &Path, new: &str, current: &State, limit: usize) -> Result<()> {
     let context = || format!("list {}", directory.display());
     let mut names = Vec::new();
     for entry in fs::read_dir(directory).with_context(context)? {
@@ -67,17 +71,15 @@ fn delete_old(directory: &Path, new: &str, limit: usize) -> Result<()> {
     }
     names.retain(|name| name != new && jiff::civil::DateTime::strptime(NAME_FORMAT, name).is_ok());
     names.sort_unstable();
-    // A volume on which etcdutl cannot open files must not fill up.
-    let revision = file_revision(&directory.join(new)).unwrap_or(i64::MAX);
     // After a loss of the data, the latest files are ahead. By the time that they expire, the cluster may have passed them.
     while let Some(latest) = names.last()
-        && keep_if_ahead(&directory.join(latest), revision)?
+        && keep_if_other(&directory.join(latest), current)?
     {
         names.pop();
     }
     for name in names.iter().rev().skip(limit) {
         let path = directory.join(name);
-        if !keep_if_ahead(&path, revision)? {
+        if !keep_if_other(&path, current)? {
             fs::remove_file(&path).with_context(|| format!("delete {}", path.display()))?;
         }
     }
@@ -97,7 +99,7 @@ mod tests {
         for name in kept.iter().chain(&["db-2025-02-01_10-00", "db-2024-12-31_23-59"]) {
             fs::write(directory.path().join(name), "").unwrap();
         }
-        delete_old(directory.path(), kept[0], 1).unwrap();
+        delete_old(directory.path(), kept[0], &State::default(), 1).unwrap();
         let entries = fs::read_dir(directory.path()).unwrap();
         let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
         names.sort();
