@@ -26,7 +26,8 @@ autoDefrag: true
 tls:
   # Name of a Secret with ca.crt, tls.crt and tls.key, as cert-manager creates it, for client and peer TLS. The certificate must
   # allow server and client authentication. Its SANs must include RELEASE.NAMESPACE.svc, *.RELEASE-members.NAMESPACE.svc, and
-  # the latter with .cluster.local, because a member verifies a connecting peer by reverse DNS.
+  # the latter with .cluster.local, because a member verifies a connecting peer by reverse DNS. The peer port admits only certificates
+  # with the members' name, so give applications their own certificates, without it.
   # Empty: no TLS.
   secret: ""
 

@@ -7,6 +7,7 @@ import dataclasses
 import json
 import os
 import random
+import socket
 import ssl
 import threading
 import time
@@ -119,6 +120,20 @@ class Release:
             require(reason in self._run("kubectl", "logs", f"{self.name}-0"), f"the first member has not logged: {reason}")
 
         kube.wait(waits)
+
+    def check_peer_ports(self) -> None:
+        """Requires that each peer port refuses the clients' certificate in TLS. Any other error fails the case."""
+        directory = self._namespace.directory / self.name
+        client = ssl.create_default_context(cafile=directory / "ca.crt")
+        client.check_hostname = False
+        client.load_cert_chain(directory / "client.crt", directory / "client.key")
+        for name, pod in self._member_pods().items():
+            with socket.create_connection((pod["status"]["podIP"], 2380), timeout=10) as connection:
+                # With TLS 1.3, the refusal arrives after the handshake.
+                with contextlib.suppress(ssl.SSLError, ConnectionError), client.wrap_socket(connection) as secure:
+                    secure.sendall(b"GET /members HTTP/1.1\r\nHost: peer\r\n\r\n")
+                    if secure.recv(1):
+                        raise Violation(f"the peer port of {name} serves a client's certificate")
 
     def archive(self) -> None:
         """Waits until the backup store has all acknowledged writes."""

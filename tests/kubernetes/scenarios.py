@@ -136,6 +136,17 @@ def lose_everything_after_upgrade(case: Case) -> None:
     release.lose_all_volumes("--initial-cluster-state is existing")
 
 
+def peer_port(case: Case) -> None:
+    """The first chart admits every certificate of the CA. The upgrade ends that, while the clients keep writing."""
+    release = Release(case)
+    release.install(3, FIRST_CHART)
+    release.upgrade("upgrade from the first chart")
+    release.check_peer_ports()
+    alone = Release(case, "alone")
+    alone.install(1)
+    alone.check_peer_ports()
+
+
 def split_is_detected(case: Case) -> None:
     """Proves that the checks can fail: the first chart starts a second cluster when it scales from one member to three."""
     release = Release(case)

@@ -46,6 +46,10 @@ ETCD_PEER_CERT_FILE: /certificates/tls.crt
 ETCD_PEER_KEY_FILE: /certificates/tls.key
 ETCD_PEER_TRUSTED_CA_FILE: /certificates/ca.crt
 ETCD_PEER_CLIENT_CERT_AUTH: true
+{{- if not (include "retcd.has-own-peer-names" .) }}
+# The CA signs the applications' certificates too. All members share one certificate, and it has this name, or none could dial the first.
+ETCD_PEER_CERT_ALLOWED_HOSTNAME: {{ include "retcd.host" (dict "name" (print .Release.Name "-0") "root" .) }}
+{{- end }}
 {{- end }}
 {{- if .Values.authentication.secret }}
 ETCD_ROOT_PASSWORD_FILE: /authentication/password
@@ -86,6 +90,13 @@ ETCD_RESTORE_IDENTITY: /restore-identity/identity
 {{ $prefix }}_S3_INSTANCE_CREDENTIALS: true
 {{- end }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Not empty if `settings` chooses the names that the peer port allows. etcd refuses common names beside host names. */}}
+{{- define "retcd.has-own-peer-names" -}}
+{{- range $name, $value := .Values.settings }}
+{{- if and $value (regexMatch "^ETCD_(PEER_CERT|CFG_PEER|CFG_PEER_CERT)_ALLOWED_(CN|HOSTNAME)$" $name) }}true{{ end }}
 {{- end }}
 {{- end }}
 

@@ -11,6 +11,13 @@
 {{- $left := join ", " $claims.surplus }}
 {{- fail (printf "an earlier release has left the claims %s. This one would start empty, and their cluster would come back at the next scale-up. Delete them, or install with the earlier number of members" $left) }}
 {{- end }}
+{{- if and .Values.tls.secret (not (include "retcd.has-own-peer-names" .)) }}
+{{- range $name, $value := .Values.settings }}
+{{- if and $value (regexMatch "^ETCD_(CFG_)?(INITIAL_CLUSTER|INITIAL_ADVERTISE_PEER_URLS|PEER_CERT_FILE|PEER_CLIENT_CERT_FILE)$" $name) }}
+{{- fail (printf "with settings.%s, the chart cannot know the name in the members' certificates, which the peer port must require. Set settings.ETCD_PEER_CERT_ALLOWED_HOSTNAME or settings.ETCD_PEER_CERT_ALLOWED_CN to a name that all members have, and no application" $name) }}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- if and $backups.url $backups.claim }}
 {{- fail "set backups.url or backups.claim, not both" }}
 {{- end }}
