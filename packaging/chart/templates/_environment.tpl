@@ -12,7 +12,7 @@ The variables that the chart sets for a member, as a map. Empty ones are left ou
 TMPDIR: /var/lib/etcd
 # For the preStop hook: this name has the addresses of all members' pods.
 RETCD_SERVICE: {{ .Release.Name }}-members.{{ .Release.Namespace }}.svc
-# The entrypoint logs these lines. They are part of the pod, so that an update with only a mistyped value logs them too.
+# The entrypoint logs these lines. They are part of the pod, so that an update with only an unused value logs them too.
 RETCD_CHART_WARNINGS: {{ include "retcd.value-warnings" . | toJson }}
 ETCD_NAME: $(RETCD_POD)
 ETCD_DATA_DIR: /var/lib/etcd/data

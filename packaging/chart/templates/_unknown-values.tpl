@@ -1,10 +1,10 @@
 {{/*
-Warns about values that the chart does not read. The schema cannot refuse them, because earlier charts installed with them.
+Finds the values that the chart does not read. The schema could refuse them too, but cannot suggest the right key.
 */}}
 
 {{/*
 The keys of each section. An empty list stands for a plain value, or for a map with any keys.
-A template can read neither values.yaml nor the schema, so tests/chart checks that the defaults get no warning.
+A template can read neither values.yaml nor the schema, so tests/chart checks that the defaults are known.
 */}}
 {{- define "retcd.known-values" -}}
 members: []
@@ -35,8 +35,8 @@ tolerations: []
 {{- define "retcd.unknown-values" -}}
 {{- $known := include "retcd.known-values" . | fromYaml }}
 {{- $otherCharts := dict "auth" "authentication" "persistence" "storage" "replicaCount" "members" "replicas" "members" }}
-{{- /* A parent chart passes `global`, and usually has `enabled` as its condition. */}}
-{{- range $name, $value := omit .Values.AsMap "global" "enabled" }}
+{{- /* A parent chart passes `global`, usually has `enabled` or `tags` as its condition, and imports from `exports`. */}}
+{{- range $name, $value := omit .Values.AsMap "global" "enabled" "tags" "exports" }}
   {{- $isKnown := hasKey $known $name }}
   {{- $section := $name }}
   {{- if not $isKnown }}
@@ -51,7 +51,8 @@ tolerations: []
         {{- include "retcd.unknown-value" (dict "key" (print $name "." $key) "meant" $meant) }}
       {{- end }}
     {{- end }}
-  {{- else if not (or $isKnown (kindIs "invalid" $value)) }}
+  {{- /* `--set a.b=null` leaves an empty map. */}}
+  {{- else if not (or $isKnown (kindIs "invalid" $value) (and (kindIs "map" $value) (not $value))) }}
     {{- $meant := ternary "nested keys instead of the dot" $section (contains "." $name) }}
     {{- include "retcd.unknown-value" (dict "key" $name "meant" $meant) }}
   {{- end }}
@@ -66,7 +67,7 @@ tolerations: []
 {{- end }}
 
 {{- define "retcd.unknown-value" }}
-WARNING: the chart value {{ quote .key }} is unknown and has no effect.
+the chart value {{ quote .key }} is unknown.
 {{- if .meant }} Did you mean {{ .meant }}?
 {{- else }} `helm show values` lists all values.
 {{- end }}

@@ -1,24 +1,31 @@
-{{/* All warnings about values, one on each line. They never show a value, which may be a password. */}}
-{{- define "retcd.value-warnings" -}}
-{{- print (include "retcd.unknown-values" .) (include "retcd.unused-values" .) | trim }}
+{{/* A line for each value that asks for backups, or for a restore, although there is no store. These fail the rendering. */}}
+{{- define "retcd.values-without-a-store" -}}
+{{- $backups := .Values.backups | default dict }}
+{{- $restore := include "retcd.restore" . | fromJson }}
+{{- if not (or $backups.url $backups.claim) }}
+  {{- $defaults := dict "interval" "" "retention" "" "keepDaily" "" "keepWeekly" "" "compress" "" "recipients" "" "logInterval" "10s" }}
+  {{- include "retcd.unused-section" (list . "backups" $defaults "backups.url or backups.claim") }}
+{{- end }}
+{{- if and $restore (not (or $restore.url $restore.claim)) }}
+  {{- include "retcd.unused-section" (list . "restore" (dict "identitySecret" "") "restore.url or restore.claim") }}
+{{- end }}
 {{- end }}
 
-{{/* A line for each known value that differs from its default, but needs another that is not set. */}}
+{{/* All warnings about values, one on each line. They never show a value, which may be a password. */}}
+{{- define "retcd.value-warnings" -}}
+{{- include "retcd.unused-values" . | replace "\n" "\nWARNING: " | trim }}
+{{- end }}
+
+{{/* A line for each other value that differs from its default, but belongs to a feature that is off. */}}
 {{- define "retcd.unused-values" -}}
 {{- $backups := .Values.backups | default dict }}
 {{- $restore := .Values.restore | default dict }}
 {{- $settings := .Values.settings | default dict }}
-{{- if not (or $backups.url $backups.claim) }}
-  {{- $defaults := dict "interval" "" "retention" "" "keepDaily" "" "keepWeekly" "" "compress" "" "recipients" "" "logInterval" "10s" }}
-  {{- include "retcd.unused-section" (list . "backups" $defaults "backups.url or backups.claim") }}
-{{- else if not (dig "log" true $backups) }}
+{{- if not (dig "log" true $backups) }}
   {{- include "retcd.unused-section" (list . "backups" (dict "logInterval" "10s") "backups.log=true") }}
 {{- end }}
 {{- if not $backups.files }}
   {{- include "retcd.unused-section" (list . "backups" (dict "size" "8Gi" "class" "") "backups.files") }}
-{{- end }}
-{{- if not (or $restore.url $restore.claim) }}
-  {{- include "retcd.unused-section" (list . "restore" (dict "identitySecret" "") "restore.url or restore.claim") }}
 {{- end }}
 {{- if not (or $backups.url $restore.url) }}
   {{- $defaults := dict "instanceCredentials" "" "endpoint" "" "region" "" }}
@@ -43,7 +50,7 @@
 {{- range $key, $default := index . 2 }}
   {{- $value := get $values $key }}
   {{- if and $value (ne (toString $value) $default) }}
-WARNING: the chart value "{{ $section }}.{{ $key }}" has no effect without {{ $needed }}.
+the chart value "{{ $section }}.{{ $key }}" has no effect without {{ $needed }}.
   {{- end }}
 {{- end }}
 {{- end }}

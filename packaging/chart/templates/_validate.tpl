@@ -3,6 +3,9 @@
 {{- $backups := .Values.backups | default dict }}
 {{- $restore := include "retcd.restore" . | fromJson }}
 {{- $s3 := .Values.s3 | default dict }}
+{{- with print (include "retcd.unknown-values" .) (include "retcd.values-without-a-store" .) }}
+{{- fail (print . "\nCorrect or remove these values. With --reuse-values, --set KEY=null removes one.") }}
+{{- end }}
 {{- if not (has (int .Values.members) (list 1 3 5)) }}
 {{- fail "members must be 1, 3 or 5: an even number tolerates no more failures than one member less" }}
 {{- end }}
