@@ -60,7 +60,9 @@ impl Member {
         let known: Vec<_> = flags.map(|flag| variable_of(&format!("restore-{flag}"))).collect();
         let names = self.variables.keys().filter(|name| name.starts_with(PREFIX));
         for name in names.cloned().collect::<Vec<_>>() {
-            if !known.contains(&name) {
+            // Kubernetes injects these for a Service named etcd-restore.
+            let is_service_link = name.contains("_PORT") || name.ends_with("_SERVICE_HOST");
+            if !known.contains(&name) && !is_service_link {
                 let note = format!(
                     "{name} is unknown: the variables of a restore are {}",
                     known.join(", ")

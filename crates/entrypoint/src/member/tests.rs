@@ -296,6 +296,8 @@ fn chart_warnings_are_logged() {
 
 #[test]
 fn unknown_restore_variable_prevents_only_the_bootstrap() {
+    let service_links = [("ETCD_RESTORE_SERVICE_HOST", "a"), ("ETCD_RESTORE_PORT_2379_TCP", "b")];
+    assert!(member(&["--auto-join"], &service_links).unwrap().auto_join.unwrap().backup.is_none());
     let given = [("ETCD_RESTORE_URL", "/backups"), ("ETCD_RESTORE_TIME", "@1")];
     let member = member(&["--auto-join"], &given).unwrap();
     let error = member.auto_join.unwrap().backup.unwrap().unwrap_err().to_string();
