@@ -5,7 +5,7 @@
 //! | [`fitness`] | whether a member is fit to vote, be promoted, lead or be copied from | the modules below |
 //! | [`supervisor`] | promotions, leadership transfers, the source of a repair, the alarms of removed members | `server::tasks::supervisor` |
 //! | [`scrub`] | what the hashes prove | `server::tasks::scrub` |
-//! | [`repair`] | whether a damaged member has the last copy, and whether it asks for a repair | `server::tasks::repair` |
+//! | [`repair`] | whether a damaged member asks for a repair | `server::tasks::repair` |
 //! | [`join`] | whether a member without data bootstraps, joins or waits | `server::member::auto_join` |
 //! | [`defrag`] | when a member defragments, and when it clears its NOSPACE alarm | `server::tasks::auto_defrag` |
 //! | [`space`] | what follows from a shortage of disk space: a leadership transfer, the NOSPACE alarm, refusing clients | `server::tasks::space` |

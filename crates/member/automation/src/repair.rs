@@ -1,25 +1,10 @@
-//! Decides whether a member with a damaged database has the last copy, and whether it asks the leader for a new one.
+//! Decides whether a member with a damaged database asks the leader for a new one.
 
 use std::time::Duration;
 
 use backend::Cause;
 
-use crate::PeerStatus;
 use crate::fitness::first;
-
-/// Returns whether these other voters all report a wrong checksum. Returns `None` if that depends on one that has not responded; the
-/// member then keeps its last decision.
-pub fn are_all_damaged<'a>(voters: impl IntoIterator<Item = &'a PeerStatus>) -> Option<bool> {
-    let mut result = Some(true);
-    for status in voters {
-        match status {
-            PeerStatus::Known(status) if status.is_damaged => {}
-            PeerStatus::Unreachable => result = None,
-            PeerStatus::Known(_) | PeerStatus::Unsupported => return Some(false),
-        }
-    }
-    result
-}
 
 /// Returns the least time between a member's last repair and its next one. It doubles with each repair since the start, so a disk that keeps
 /// failing costs the leader few transfers.
@@ -51,19 +36,6 @@ pub fn objection(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::MemberStatus;
-
-    #[test]
-    fn silent_voter_may_have_an_intact_copy() {
-        let damaged =
-            PeerStatus::Known(MemberStatus { is_damaged: true, ..MemberStatus::default() });
-        assert_eq!(are_all_damaged([&damaged, &damaged]), Some(true));
-        assert_eq!(are_all_damaged([&damaged, &PeerStatus::Unreachable]), None);
-        assert_eq!(
-            are_all_damaged([&PeerStatus::Unreachable, &PeerStatus::Unsupported]),
-            Some(false)
-        );
-    }
 
     #[test]
     fn backoff_doubles_and_does_not_overflow() {

@@ -25,10 +25,8 @@ pub trait Clock {
 pub struct Standing {
     /// Whether the member knows a leader, and its disk is not stalled.
     pub is_current: bool,
-    /// Whether the member is quarantined, or has a `CORRUPT` alarm. It then leaves the store to its peers.
+    /// Whether the member has a damaged database, is quarantined, or has a `CORRUPT` alarm. It then leaves the store to its peers.
     pub is_quarantined: bool,
-    /// Whether the member's database is known to be damaged. It takes no full backup, but archives the writes that it still accepts.
-    pub is_damaged: bool,
     /// Whether another voter has different data, so that this member's backups may be wrong.
     pub has_mismatch: bool,
     /// Number of members that go first; see [`turn`].

@@ -517,7 +517,7 @@ impl Backups {
 
     /// Deletes the expired chains, unless the data is in doubt: an old backup may then be the last correct one.
     fn prune(&mut self, pruning: Pruning, newest: ChainId, is_verified: bool) -> Option<Action> {
-        if self.standing.is_damaged || self.standing.has_mismatch || pruning.peer_has_mismatch {
+        if self.standing.is_quarantined || self.standing.has_mismatch || pruning.peer_has_mismatch {
             tracing::warn!("kept the old backups, because the members' data differs or is damaged");
             self.step = Step::Idle;
             return None;

@@ -26,7 +26,9 @@ impl Backups {
         self.identity.find_markers(&survey);
         self.identity.ignore_other_stores(&mut survey.peers);
         let survey = &survey;
-        if let Some(chain) = self.identity.branch_off_if_copied(survey, self.standing.is_damaged) {
+        if let Some(chain) =
+            self.identity.branch_off_if_copied(survey, self.standing.is_quarantined)
+        {
             tracing::warn!(%chain, "the store has a backup of a copy of this cluster, or of a state that it has lost; starting a new timeline");
             self.chains.interrupt("this member has started a new timeline");
         }
@@ -112,7 +114,7 @@ impl Backups {
                 self.status.log_backup = continuation::full_backup(&survey.catalog, base.chain);
                 work = Some((job(Purpose::Continuation(base.point.index), true, true), Some(base)));
             }
-            Decision::BackUp { .. } if self.standing.is_damaged => {
+            Decision::BackUp { .. } if self.standing.is_quarantined => {
                 self.survey_failed(Problem::Backup, "this member's database is damaged", now);
                 return None;
             }
@@ -126,7 +128,7 @@ impl Backups {
         let (job, base) = work?;
         debug_assert!(matches!(self.step, Step::Idle), "one job runs at a time");
         debug_assert!(
-            base.is_some() || !self.standing.is_damaged,
+            base.is_some() || !self.standing.is_quarantined,
             "a damaged database is not copied"
         );
         self.step = Step::Capturing(job);

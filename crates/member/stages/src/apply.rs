@@ -77,8 +77,6 @@ pub enum Request<W> {
     Offered(Box<raft::Snapshot>),
     /// Act on the backend's finding now.
     CheckDamage,
-    /// Whether all other voters report a damaged database too.
-    AllDamaged(bool),
     /// All members have the hash of the database of this generation.
     ConfirmDatabase(u64),
     /// Raise the NOSPACE alarm, if this member is still short of disk space.
@@ -413,7 +411,6 @@ impl<W> ApplyStage<W> {
             Request::Offered(snapshot) => self.take_offer(*snapshot),
             // Each step begins with that check.
             Request::CheckDamage => {}
-            Request::AllDamaged(are_all_damaged) => self.repair.are_all_damaged = are_all_damaged,
             Request::ConfirmDatabase(generation) => {
                 if generation == self.backend.generation() {
                     self.set_unconfirmed(false);

@@ -153,9 +153,6 @@ pub trait Environment {
     /// The member leaves service because its database is damaged, or returns to it. It skips no entry before this call.
     fn quarantine_changed(&mut self, _is_quarantined: bool) {}
 
-    /// The machine has gone back to the entry at which it was suspended.
-    fn resumed(&mut self, _machine: &Machine) {}
-
     // The database.
 
     /// A commit of the database is durable.

@@ -3,22 +3,17 @@
 //! Raft still needs the membership. So a suspended machine applies the entries that change the cluster, with the usual validation, and
 //! skips all others without an outcome. Its rows go to a placeholder in memory. The database and its readers keep their state.
 //!
-//! A received database ends the suspension, and so does [`Machine::resume`]. The caller then applies the skipped entries.
+//! A received database ends the suspension. The caller then applies the skipped entries.
 
 use backend::{Consistent, Writer};
-use proto::raftpb;
 
-use crate::membership::refused::RefusedLearners;
-use crate::membership::{Membership, document};
-use crate::{Machine, OpenError};
+use crate::Machine;
 
-/// The writer of the damaged database, and the state of the cluster at its last entry.
+/// The writer of the damaged database, and the last entry that was applied to it.
 #[derive(Debug)]
 pub(crate) struct Suspended {
     pub(crate) writer: Writer,
-    snapshot: raftpb::Snapshot,
-    membership: Membership,
-    refused_learners: RefusedLearners,
+    applied: u64,
 }
 
 impl Machine {
@@ -33,29 +28,9 @@ impl Machine {
                 .placeholder(Consistent { index: self.applied, term: self.applied_term })?;
             self.suspended = Some(Box::new(Suspended {
                 writer: std::mem::replace(&mut self.writer, placeholder),
-                snapshot: self.snapshot(),
-                membership: self.membership.clone(),
-                refused_learners: self.refused_learners.clone(),
+                applied: self.applied,
             }));
         }
-        Ok(())
-    }
-
-    /// Goes back to the entry at which the machine was suspended, and to the damaged database. No entry may have failed, and no commit
-    /// may be running.
-    ///
-    /// # Errors
-    /// The v2 store cannot be restored.
-    pub fn resume(&mut self) -> Result<(), OpenError> {
-        let Some(suspended) = self.suspended.take() else { return Ok(()) };
-        let Suspended { writer, snapshot, membership, refused_learners } = *suspended;
-        if let Some(v2) = &self.v2 {
-            v2.replace(document::load(&snapshot.data.unwrap_or_default())?);
-        }
-        (self.writer, self.membership, self.refused_learners) =
-            (writer, membership, refused_learners);
-        let raftpb::SnapshotMetadata { conf_state, index, term } = snapshot.metadata;
-        (self.conf_state, self.applied, self.applied_term) = (conf_state, index, term);
         Ok(())
     }
 
@@ -68,7 +43,7 @@ impl Machine {
     /// Returns the last entry that readers see: [`Machine::applied`], or the entry at which the machine was suspended.
     #[must_use]
     pub fn visible(&self) -> u64 {
-        self.suspended.as_ref().map_or(self.applied, |suspended| suspended.snapshot.metadata.index)
+        self.suspended.as_ref().map_or(self.applied, |suspended| suspended.applied)
     }
 
     /// Returns the writer of the database, also while the machine is suspended.

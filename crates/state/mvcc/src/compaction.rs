@@ -268,7 +268,7 @@ fn hash_rows(
     revision: i64,
     limit: usize,
 ) -> Result<bool, StorageError> {
-    let view = shared.backend.view().for_rewrite();
+    let view = shared.backend.view().for_write();
     let end = Bound::Excluded(Revision::first_of(revision.saturating_add(1)));
     let mut count = 0;
     for row in view.rows((*after, end))?.take(limit) {
@@ -288,7 +288,7 @@ fn next_deletions(
     limit: usize,
     kept_bytes_max: u64,
 ) -> Result<Option<CompactionStep>, StorageError> {
-    let view = shared.backend.view().for_rewrite();
+    let view = shared.backend.view().for_write();
     let (mut cost, mut rows) = (view.deletion_cost()?, Vec::new());
     let mut count_fitting = |next: &[RowKey]| -> Result<usize, backend::Error> {
         view.prefetch_rows(next)?;

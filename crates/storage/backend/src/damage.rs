@@ -125,7 +125,7 @@ impl Reader {
         self.set_unconfirmed(dir, is_unconfirmed)
     }
 
-    /// Says whether no other member can have a better database. Writes, commits and compactions then go on after a wrong checksum.
+    /// Says whether this member is the only voter, which no leader can repair. See [`bolt::ReadTx::set_last_copy`].
     pub fn set_last_copy(&self, is_last_copy: bool) {
         self.shared.state.read().tree.set_last_copy(is_last_copy);
     }
@@ -134,12 +134,6 @@ impl Reader {
     #[must_use]
     pub fn is_last_copy(&self) -> bool {
         self.shared.state.read().tree.is_last_copy()
-    }
-
-    /// Returns whether the writer has read a damaged page of the last copy since the last call.
-    #[must_use]
-    pub fn take_damaged_read(&self) -> bool {
-        self.shared.state.read().tree.take_damaged_read()
     }
 
     /// Makes the next read of each page verify its checksum. Call it at least once a second.

@@ -232,16 +232,10 @@ impl View {
         self.is_cached_only = true;
     }
 
-    /// Returns this view for a compaction. See [`bolt::Purpose::Rewrite`].
+    /// Returns this view for applying an entry, or for a compaction. See [`bolt::Purpose::Write`].
     #[must_use]
-    pub fn for_rewrite(self) -> Self {
-        Self { tree: self.tree.with_purpose(bolt::Purpose::Rewrite), ..self }
-    }
-
-    /// Returns this view for applying an entry. See [`bolt::Purpose::Apply`].
-    pub(crate) fn for_apply(self, is_only_voter: bool) -> Self {
-        let purpose = if is_only_voter { bolt::Purpose::ApplyAlone } else { bolt::Purpose::Apply };
-        Self { tree: self.tree.with_purpose(purpose), ..self }
+    pub fn for_write(self) -> Self {
+        Self { tree: self.tree.with_purpose(bolt::Purpose::Write), ..self }
     }
 
     /// Also shows unpublished writes up to `watermark`. For [`Writer::view`](crate::Writer::view).

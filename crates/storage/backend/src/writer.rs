@@ -55,7 +55,6 @@ pub struct Writer {
     consistent: Consistent,
     /// See [`Writer::scattered_deletions`].
     scattered_deletions: u64,
-    is_only_voter: bool,
 }
 
 impl Writer {
@@ -73,7 +72,6 @@ impl Writer {
             last_row: None,
             consistent: Consistent::default(),
             scattered_deletions: 0,
-            is_only_voter: false,
         };
         writer.reload()?;
         Ok(writer)
@@ -97,16 +95,10 @@ impl Writer {
         Reader { shared: Arc::clone(&self.shared) }
     }
 
-    /// Lets [`Writer::view`] read damaged pages of the [last copy](Reader::set_last_copy). Several voters must not do that: they would apply
-    /// an entry with different results.
-    pub fn set_only_voter(&mut self, is_only_voter: bool) {
-        self.is_only_voter = is_only_voter;
-    }
-
     /// Returns a view that includes unpublished writes.
     #[must_use]
     pub fn view(&self) -> View {
-        let mut view = self.shared.view().for_apply(self.is_only_voter);
+        let mut view = self.shared.view().for_write();
         view.include_unpublished(self.watermark);
         view
     }

@@ -52,19 +52,11 @@ pub(crate) struct NamedFile {
     pub(crate) damage: OnceLock<String>,
     /// See [`ReadTx::set_last_copy`]. Relaxed: it guards no memory.
     is_last_copy: AtomicBool,
-    /// See [`ReadTx::take_damaged_read`]. Relaxed: only one thread uses it.
-    has_damaged_read: AtomicBool,
 }
 
 impl NamedFile {
     pub(crate) fn new(path: String, file: Arc<dyn File>) -> Self {
-        Self {
-            path: Mutex::new(path),
-            file,
-            damage: OnceLock::new(),
-            is_last_copy: false.into(),
-            has_damaged_read: false.into(),
-        }
+        Self { path: Mutex::new(path), file, damage: OnceLock::new(), is_last_copy: false.into() }
     }
 
     pub(crate) fn path(&self) -> String {
@@ -244,18 +236,13 @@ pub(crate) struct Snapshot {
     pub(crate) _original: Option<Arc<Snapshot>>,
 }
 
-/// The reason for reading a state. It decides when checksums are verified, and whether a wrong one is an error in the
-/// [last copy](ReadTx::set_last_copy).
+/// The reason for reading a state. It decides when checksums are verified. A wrong checksum is always an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// A read that may fail.
+    /// A page that was verified a moment ago is trusted.
     Read,
-    /// A read that decides a write, so each access is verified.
-    Apply,
-    /// The same in the only voter. In the last copy it goes on.
-    ApplyAlone,
-    /// The caller writes or deletes what it reads, so each access is verified. In the last copy it goes on.
-    Rewrite,
+    /// The read decides a write, or the caller writes or deletes what it reads. Each access is verified.
+    Write,
 }
 
 impl Snapshot {
@@ -319,20 +306,7 @@ impl Snapshot {
         id: PageId,
         place: Option<(&Page<'_>, usize)>,
     ) -> Result<Page<'_>, Damage> {
-        let page = match self.verified_page(id) {
-            Err(damage)
-                if matches!(self.purpose, Purpose::ApplyAlone | Purpose::Rewrite)
-                    && self.file.is_last_copy.load(Ordering::Relaxed) =>
-            {
-                drop(self.corrupt(damage));
-                self.file
-                    .has_damaged_read
-                    .fetch_or(self.purpose == Purpose::ApplyAlone, Ordering::Relaxed);
-                let page = self.page_unvalidated(id)?;
-                return page.validate().map(|()| page);
-            }
-            page => page?,
-        };
+        let page = self.verified_page(id)?;
         if !self.view.validated.contains(id) {
             page.validate()?;
             place.map_or(Ok(()), |(parent, index)| check_place(parent, index, &page))?;
@@ -528,8 +502,7 @@ impl ReadTx {
         self.snapshot.corrupt(problem.into())
     }
 
-    /// Says whether no better copy of this file exists. If so, [writes](Purpose) go on after a wrong checksum. The damage is
-    /// still recorded, and the digest stays wrong.
+    /// Says whether no other copy can replace this file. If so, a bad sector only fails the operation, and does not count as damage.
     pub fn set_last_copy(&self, is_last_copy: bool) {
         self.snapshot.file.is_last_copy.store(is_last_copy, Ordering::Relaxed);
     }
@@ -547,12 +520,6 @@ impl ReadTx {
         Self {
             snapshot: Arc::new(Snapshot { purpose, _original, ..Snapshot::clone(&self.snapshot) }),
         }
-    }
-
-    /// Returns whether [`Purpose::ApplyAlone`] has read a damaged node since the last call.
-    #[must_use]
-    pub fn take_damaged_read(&self) -> bool {
-        self.snapshot.file.has_damaged_read.swap(false, Ordering::Relaxed)
     }
 
     /// Makes the next read of each node verify its checksum. Call it at least once a second.
@@ -636,12 +603,12 @@ impl ReadTx {
 
     /// Like [`Self::copy_compact`], but skips the top-level buckets that `target` has already.
     pub fn copy_missing_buckets(&self, target: &Db) -> Result<(), Error> {
-        copy::copy_missing_buckets(&self.with_purpose(Purpose::Rewrite), target)
+        copy::copy_missing_buckets(&self.with_purpose(Purpose::Write), target)
     }
 
     /// Continues the copy of a top-level bucket that only grows at its end: copies about `bytes` of the entries after the last one
     /// in `target`, at least one, and syncs. Returns true if the copy has reached the end. Fails like [`Self::copy_compact`].
     pub fn copy_appended(&self, bucket: &[u8], target: &Db, bytes: u64) -> Result<bool, Error> {
-        copy::copy_appended(&self.with_purpose(Purpose::Rewrite), bucket, target, bytes)
+        copy::copy_appended(&self.with_purpose(Purpose::Write), bucket, target, bytes)
     }
 }

@@ -40,7 +40,7 @@ pub struct WriteTx {
 impl WriteTx {
     pub(crate) fn new(db: Db, writer: Box<Writer>, tx: TxId) -> Self {
         let draft =
-            Draft::new(db.read().with_purpose(crate::Purpose::Rewrite), db.options().fill_percent);
+            Draft::new(db.read().with_purpose(crate::Purpose::Write), db.options().fill_percent);
         Self { db, writer: Some(writer), tx, draft, growth_bytes_max: u64::MAX }
     }
 

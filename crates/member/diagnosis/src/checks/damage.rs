@@ -106,7 +106,7 @@ pub(super) fn is_damaged(facts: &Facts) -> bool {
 /// | B is intact, and leads | replace A, unless it is repaired |
 /// | B is intact, but A leads or there is no leader | keep A, and start the members that are down |
 /// | B is damaged, and C does not respond | the same, because C may be intact |
-/// | both are damaged | promote an intact learner; without one, recover or restore |
+/// | both are damaged | recover or restore |
 fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> Fix {
     debug_assert!(is_damaged(facts), "the member must not count as a source of its own data");
     let mut has_unknown_voter = false;
@@ -126,7 +126,7 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> Fix {
         }
     }
     if !has_intact_voter && !has_unknown_voter {
-        return fix_all_voters(cluster, member);
+        return fix_all_voters(cluster);
     }
     // A damaged leader hands over as soon as an intact voter has caught up.
     let has_handed_over = has_intact_leader && !facts.is_leader;
@@ -139,17 +139,10 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> Fix {
 }
 
 /// Returns the fix for a cluster in which every voter reports damage.
-fn fix_all_voters(cluster: &Cluster, member: &Member) -> Fix {
-    if let Some((learner, _)) = cluster.known().find(|(_, facts)| !is_damaged(facts)) {
-        debug_assert!(learner.info.is_learner, "all voters are damaged");
-        let advice = "Only a learner has intact files. Check the disks, and promote it, so that it repairs the voters";
-        let command =
-            cluster.etcdctl_at(member, &["member", "promote", cluster.argument_for(learner)]);
-        return Fix { advice: advice.to_owned(), command };
-    }
+fn fix_all_voters(cluster: &Cluster) -> Fix {
     let advice = "No voter has intact files. Check the disks, and keep the data directories: they may have writes that the backups lack. \
-        Stop the members, and run etcdutl recover --dry-run on them. Only if that fails or has less, restore a backup with \
-        etcdutl snapshot restore. If no backup has all writes, take one member, if possible one that has still served, \
+        Stop the members, and run etcdutl recover --dry-run on their directories, including those of learners. Only if that fails or has \
+        less, restore a backup with etcdutl snapshot restore. If no backup has all writes, take one member, \
         and accept its data with etcdutl defrag --accept-damage. Then check again";
     Fix { advice: advice.to_owned(), command: cluster.recheck() }
 }

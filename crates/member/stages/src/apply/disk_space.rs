@@ -212,7 +212,7 @@ impl<W> ApplyStage<W> {
         if let Some(error) = damage {
             // A suspended machine does not repeat the raft snapshot that has waited for this commit.
             self.last_snapshot = self.saved_snapshot;
-            return self.repair.tolerate(error.into());
+            return super::repair::tolerate(error.into());
         }
         let pause = took.saturating_mul(PAUSE_FACTOR).clamp(RETRY, LONG_RETRY);
         self.set_commit_retry(Some(env.now() + pause), env);

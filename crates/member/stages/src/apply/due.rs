@@ -30,7 +30,7 @@ impl<W> ApplyStage<W> {
         self.end_shrinking_if_done(env);
         self.defrag.advance(self.compactions.revisions());
         if self.is_migration_due && !self.machine.is_suspended() {
-            self.migrate_storage().or_else(|error| self.repair.tolerate(error))?;
+            self.migrate_storage().or_else(super::repair::tolerate)?;
         }
         self.look_after_alarm(env, output);
         self.start_job(env, output)?;
@@ -103,7 +103,7 @@ impl<W> ApplyStage<W> {
         };
         let done = self.compactions.step_ended(stepped, self.machine.database(), pauses, env);
         if let Some(done) =
-            done.or_else(|error| self.repair.tolerate(error.into()).map(|()| None))?
+            done.or_else(|error| super::repair::tolerate(error.into()).map(|()| None))?
         {
             self.is_commit_wanted = true;
             // A commit that waits for space may be smaller now.

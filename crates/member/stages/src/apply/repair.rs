@@ -10,14 +10,14 @@
 //! raft goes on as usual. The new database goes beneath the log: raft does not notice it, and the stage reads the entries after it from the
 //! WAL. The rename of the file is the only durable step, so after a crash the member has one database or the other.
 //!
-//! The last copy is the exception: the database of the only voter, or of one among voters that are all damaged. A checksum does not take it
-//! out of service. If the machine was suspended before that was known, it replays the skipped entries on its own database.
+//! The same holds for the only voter, and for voters that are all damaged. They stay quarantined until an operator recovers, restores or accepts
+//! the data. A start does not know which page is damaged, and the index of the keys is built from all pages, so no key can be trusted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use backend::schema::members;
-use backend::{Cause, Damage, OwnFile};
+use backend::{Cause, Damage};
 use machine::{Applied, Committed, Fatal, Machine};
 use raft::EntryId;
 use raft_driver::Input;
@@ -36,13 +36,15 @@ pub(super) struct Repair {
     wal: wal::EntryReader,
     is_quarantined: bool,
     is_only_voter: bool,
-    pub(super) are_all_damaged: bool,
-    /// Whether the machine has a database, and no entry has failed halfway.
-    can_resume: bool,
     /// The last skipped entry of each term, until it is replayed.
     skipped: VecDeque<EntryId>,
     /// A snapshot whose database waits until the machine has passed its index, and the committer has no job.
     offer: Option<raft::Snapshot>,
+}
+
+/// Returns the error, unless it is damage. The backend has recorded that, so the next [check](ApplyStage::check_damage) quarantines the member.
+pub(super) fn tolerate(error: Fatal) -> Result<(), Fatal> {
+    if error.is_damage() { Ok(()) } else { Err(error) }
 }
 
 impl Repair {
@@ -60,29 +62,13 @@ impl Repair {
             wal: wal.entry_reader(),
             is_quarantined: false,
             is_only_voter,
-            are_all_damaged: false,
-            can_resume: !machine.is_suspended(),
             skipped: VecDeque::new(),
             offer: None,
         }
     }
 
-    fn is_last_copy(&self) -> bool {
-        self.can_resume && (self.is_only_voter || self.are_all_damaged)
-    }
-
-    /// Returns the error, unless it is damage and other voters can go on. A last copy that fails leaves service too.
-    pub(super) fn tolerate(&mut self, error: Fatal) -> Result<(), Fatal> {
-        if !error.is_damage() || (self.can_resume && self.is_only_voter) {
-            return Err(error);
-        }
-        self.can_resume &= !self.are_all_damaged;
-        Ok(())
-    }
-
     /// Forgets the findings about a database that was replaced.
-    pub(super) fn database_replaced(&mut self) {
-        (self.can_resume, self.are_all_damaged) = (true, false);
+    pub(super) fn database_replaced(&self) {
         if let Err(error) = Damage::clear(&*self.member_dir) {
             tracing::error!(%error, "failed to delete member/QUARANTINED; delete it before the next start");
         }
@@ -130,19 +116,9 @@ impl<W> ApplyStage<W> {
         if machine.applied() >= machine.database().consistent().index {
             self.repair.is_only_voter = machine.conf_state().voters == [machine.member_id()];
         }
-        // The WAL may have lost the entries before a raft snapshot.
-        self.repair.can_resume &= self.last_snapshot <= machine.visible();
-        let is_last_copy = self.repair.is_last_copy();
-        self.backend.set_last_copy(is_last_copy);
-        machine.database().set_only_voter(self.repair.is_only_voter);
-        match self
-            .backend
-            .damage()
-            .filter(|damage| damage.cause == Cause::Majority || !is_last_copy)
-        {
-            Some(damage) => self.suspend(&damage, env, output)?,
-            None if self.machine.is_suspended() && !self.has_job() => self.resume(env)?,
-            None => {}
+        self.backend.set_last_copy(self.repair.is_only_voter);
+        if let Some(damage) = self.backend.damage() {
+            self.suspend(&damage, env, output)?;
         }
         if self.machine.is_suspended() {
             if !self.compactions.has_step() {
@@ -193,19 +169,6 @@ impl<W> ApplyStage<W> {
         Ok(self.machine.suspend()?)
     }
 
-    fn resume(&mut self, env: &mut impl Environment) -> Result<(), Fatal> {
-        if !self.repair.can_replay(self.machine.visible()) {
-            self.repair.can_resume = false;
-            return Ok(());
-        }
-        self.machine.resume()?;
-        env.resumed(&self.machine);
-        if let Err(error) = OwnFile::Quarantined.remove(&*self.repair.member_dir) {
-            tracing::warn!(%error, "failed to delete member/QUARANTINED");
-        }
-        Ok(())
-    }
-
     /// Applies an entry. If it meets damage, the machine is suspended, and skips it.
     pub(super) fn apply_or_skip(
         &mut self,
@@ -215,13 +178,12 @@ impl<W> ApplyStage<W> {
         output: &mut Output<W>,
     ) -> Result<Applied, Fatal> {
         let meter = |request_id, bytes| env.may_respond(request_id, bytes);
-        let mut applied =
+        let applied =
             match self.machine.apply_with_hasher(entry, now, &meter, env.password_hasher()) {
                 Ok(applied) => applied,
                 Err(error) => {
                     let damage = Damage { cause: Cause::Checksum, evidence: error.to_string() };
-                    self.repair.tolerate(error)?;
-                    self.repair.can_resume = false;
+                    tolerate(error)?;
                     self.suspend(&damage, env, output)?;
                     self.machine.apply(entry, now)?
                 }
@@ -229,13 +191,6 @@ impl<W> ApplyStage<W> {
         if self.machine.is_suspended() {
             self.repair
                 .skip(EntryId { term: raft::Term(entry.term), index: raft::LogIndex(entry.index) });
-        } else if self.repair.is_only_voter && self.backend.take_damaged_read() {
-            // The response may be wrong, and an error would say that the request had no effect. So the client gets a timeout.
-            tracing::error!(
-                index = entry.index,
-                "applied a request that read a damaged page; its client gets no response"
-            );
-            applied.outcome = None;
         }
         Ok(applied)
     }

@@ -480,11 +480,6 @@ impl Environment for MemberEnvironment {
         self.health.quarantined.set(is_quarantined);
     }
 
-    fn resumed(&mut self, machine: &Machine) {
-        self.peers.replace(machine.membership());
-        self.share_progress(machine);
-    }
-
     fn committed(&mut self, stats: &backend::CommitStats, took: Duration) {
         let metrics = &self.metrics.committing;
         metrics.commit.observe(took);

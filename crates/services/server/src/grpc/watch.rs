@@ -59,8 +59,6 @@ const SOME_DENIED: &str =
 /// Ends a stream whose evicted events cannot be read. The client resumes its watches, and learns which ones are compacted.
 const EVENTS_LOST: &str = "etcdserver: unsent events exceeded --memory-limit and are no longer in history; resume the watches";
 
-const HISTORY_DAMAGED: &str = "etcdserver: the database is damaged, so a watch has missed events; read the keys, and watch from the current revision";
-
 /// Starts a stream.
 pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::body::Body {
     let server = call.server();
@@ -440,15 +438,7 @@ impl Responses {
                 return Some(status);
             }
             if !self.stream.poll(&mut self.messages, context.waker()) {
-                // Clients repeat an unavailable watch without telling their user, and the last copy would fail again each time.
-                return Some(
-                    match self.server.storage.has_wrong_checksum()
-                        && self.server.storage.backend.is_last_copy()
-                    {
-                        true => Status::data_loss(HISTORY_DAMAGED),
-                        false => Status::unavailable(automation::reconfigure::DAMAGED),
-                    },
-                );
+                return Some(Status::unavailable(automation::reconfigure::DAMAGED));
             }
             // Permissions that changed before the waker was registered would not wake this task.
             if self.messages.is_empty() && !self.must_check() {

@@ -205,6 +205,14 @@ fn prepare_when_unlocked(
             Err(error) if error.is_database_locked() && !is_cancelled() => {
                 std::thread::sleep(LOCK_PAUSE)
             }
+            Err(error) if error.is_database_damaged() => {
+                tracing::error!(
+                    advice = "Check the disk, and keep the data directory. Run `etcdutl recover --dry-run` on it and on those of learners. \
+                              Only if that fails or has less, restore a backup with `etcdutl snapshot restore`",
+                    "the database is damaged, and no other member can replace it"
+                );
+                return Err(error.into());
+            }
             prepared => return Ok(prepared?),
         }
     }

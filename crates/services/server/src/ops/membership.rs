@@ -114,9 +114,6 @@ pub(crate) async fn add(
     let id = ids::added_member_id(&peer_urls, now);
     let member = machine::Member { id, peer_urls, is_learner, ..machine::Member::default() };
     let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
-    if !is_learner && server.storage.has_wrong_checksum() {
-        check_source(server).await?;
-    }
     let context = ConfChangeContext { member, is_promote: false };
     let prepare = || {
         check_reconfig(server, |view| view.check_add(is_learner))?;
@@ -133,14 +130,14 @@ pub(crate) async fn remove(server: &Arc<Server>, id: u64) -> Result<Vec<Member>,
         check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new())
     };
     // Only the intact member serves while the others are quarantined, so it gets the request for its own removal.
-    if id == server.local.member_id.0 && !server.storage.has_wrong_checksum() {
+    if id == server.local.member_id.0 {
         prepare()?;
         check_source(server).await?;
     }
     propose(server, ConfChangeKind::RemoveNode, id, prepare).await
 }
 
-/// Fails if all other voters report wrong data. This member is leaving or damaged, so no voter could send a database afterwards.
+/// Fails if all other voters report wrong data. This member is leaving, so no voter could send a database afterwards.
 async fn check_source(server: &Arc<Server>) -> Result<(), MembershipError> {
     if !server.config.strict_reconfig_check {
         return Ok(());

@@ -305,8 +305,9 @@ fn standing(server: &Server) -> Standing {
     };
     Standing {
         is_current: leader != raft::NodeId::NONE && health.stalled().is_none() && !may_refuse,
-        is_quarantined: health.quarantined.is_set() || known.has_alarm(own, AlarmType::Corrupt),
-        is_damaged: server.storage.has_wrong_checksum(),
+        is_quarantined: health.quarantined.is_set()
+            || server.storage.has_wrong_checksum()
+            || known.has_alarm(own, AlarmType::Corrupt),
         has_mismatch: health.mismatch.is_set(),
         turn: backup::turn(own, leader.0, known.membership.members().map(|member| member.id)),
     }

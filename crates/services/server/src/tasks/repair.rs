@@ -30,6 +30,8 @@ const REMINDER: Duration = Duration::from_secs(60);
 const NO_RESPONSE: &str = "no database has arrived yet. The leader must be a healthy member that runs retcd: start the members that are down, \
                            read the leader's log, or use `etcdctl move-leader`";
 
+const ONLY_VOTER: &str = "this is the only voting member, so no leader can repair it";
+
 /// Runs as long as the member.
 pub(crate) async fn run(server: Arc<Server>) {
     let forget = async {
@@ -65,7 +67,6 @@ async fn watch(server: &Server) {
             () = follow_up(server, &damage, next_repair) => {}
         }
         server.jobs.send_modify(|jobs| jobs.wants_repair = false);
-        server.pipeline.node.send_all([Request::AllDamaged(false).into()]);
         if damage.cause == Cause::Majority {
             server.health.mismatch.set(false);
         }
@@ -89,21 +90,10 @@ async fn follow_up(server: &Server, damage: &Damage, next_repair: Instant) {
     if let Ok(Err(error)) = spawn_blocking(move || keep_damaged_file(&own_config)).await {
         tracing::warn!(%error, "failed to keep the damaged database as member/db.damaged");
     }
-    let mut logged: Option<(Instant, (bool, bool))> = None;
+    let mut logged: Option<(Instant, bool)> = None;
     loop {
         let has_leader = server.raft.status.leader() != raft::NodeId::NONE;
-        let (statuses, known) = (peer_status::fetch(server).await, server.cluster.get());
-        let voters: Vec<_> = statuses
-            .iter()
-            .filter(|(id, _)| known.is_voter(*id))
-            .map(|(_, status)| status)
-            .collect();
-        // Until then, the members may be those of an early entry.
-        let is_current = has_leader && !voters.is_empty();
-        let are_all_damaged = repair::are_all_damaged(voters);
-        if let Some(are_all_damaged) = are_all_damaged.filter(|are_all| is_current || !are_all) {
-            server.pipeline.node.send_all([Request::AllDamaged(are_all_damaged).into()]);
-        }
+        let statuses = peer_status::fetch(server).await;
         sleep(INTERVAL).await;
         let (is_quarantined, has_asked) =
             (server.health.quarantined.is_set(), server.jobs.borrow().wants_repair);
@@ -119,19 +109,13 @@ async fn follow_up(server: &Server, damage: &Damage, next_repair: Instant) {
         if asks != has_asked {
             server.jobs.send_modify(|jobs| (jobs.wants_repair, jobs.keeps_log) = (asks, true));
         }
-        let state = (is_quarantined, is_quarantined && obstacle.is_some());
-        let is_due = logged.is_none_or(|(at, last)| at.elapsed() >= REMINDER || last != state);
-        // A member also serves just before its quarantine, and just after its repair.
-        if is_due
-            && (is_quarantined || are_all_damaged != Some(false))
-            && server.storage.backend.damage().is_some()
-        {
-            logged = Some((Instant::now(), state));
-            report(
-                server,
-                damage.cause,
-                is_quarantined.then(|| obstacle.as_deref().unwrap_or(NO_RESPONSE)),
-            );
+        let has_obstacle = obstacle.is_some();
+        let is_due =
+            logged.is_none_or(|(at, last)| at.elapsed() >= REMINDER || last != has_obstacle);
+        // The quarantine begins just after the finding, and ends just after the repair.
+        if is_due && is_quarantined && server.storage.backend.damage().is_some() {
+            logged = Some((Instant::now(), has_obstacle));
+            report(server, damage.cause, obstacle.as_deref().unwrap_or(NO_RESPONSE));
         }
         if asks && !has_asked {
             tracing::warn!("auto-repair: asking the leader for a copy of the database");
@@ -162,24 +146,19 @@ fn keep_damaged_file(config: &Config) -> io::Result<()> {
     Ok(())
 }
 
-/// Logs the member's state. `waiting` is the reason why it is still quarantined.
-fn report(server: &Server, cause: Cause, waiting: Option<&str>) {
-    let accept = backend::accept_advice(&server.config.member_dir().join("snap"));
-    let Some(reason) = waiting else {
-        return tracing::error!(
-            advice = format!(
-                "Check the disk. If a learner is intact, promote it: its data then replaces this member's, including writes that \
-                 depended on damaged keys. Otherwise keep this data directory, which may have writes that the backups lack. Stop the \
-                 members, and run `etcdutl recover --dry-run` on their directories. Only if that fails or has less, restore \
-                 a backup into a new one with `etcdutl snapshot restore`. {accept}"
-            ),
-            "no voter has an intact database; this member keeps serving, and takes no full backups"
-        );
-    };
-    let advice = format!(
-        "{} {accept}. If another damaged member still serves, accept its data instead: it has applied more writes",
-        replacement_steps(&server.config, server.local.member_id)
+/// Logs why the member is still quarantined, and the ways on.
+fn report(server: &Server, cause: Cause, obstacle: &str) {
+    let without_copy = format!(
+        "keep all data directories, which may have writes that the backups lack. Stop the members, and run `etcdutl recover --dry-run` on \
+         their directories, including those of learners. Only if that fails or has less, restore a backup with `etcdutl snapshot restore`. {}",
+        backend::accept_advice(&server.config.member_dir().join("snap"))
     );
+    let (reason, advice) = if server.storage.backend.is_last_copy() {
+        (ONLY_VOTER, format!("Check the disk, and {without_copy}"))
+    } else {
+        let replace = replacement_steps(&server.config, server.local.member_id);
+        (obstacle, format!("{replace} If all voting members are damaged, {without_copy}"))
+    };
     match cause {
         Cause::Checksum => {
             tracing::error!(reason, advice, "member is quarantined because its database is damaged")

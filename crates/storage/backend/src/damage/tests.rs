@@ -72,16 +72,12 @@ fn damaged_value_gives_no_snapshot_or_defragmentation_until_it_is_accepted() {
 }
 
 #[test]
-fn only_the_only_voter_applies_entries_to_damaged_pages() {
-    for is_only_voter in [false, true] {
-        let folder = tempfile::tempdir().unwrap();
-        let (dir, mut writer) = filled(folder.path());
-        writer.reader().set_last_copy(true);
-        writer.set_only_voter(is_only_voter);
-        damage(&dir, VALUE, 0);
-        writer.reader().forget_verified();
-        assert_eq!(writer.view().row(row(2)).is_ok(), is_only_voter);
-    }
+fn no_entry_is_applied_to_a_damaged_page_of_the_last_copy() {
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, writer) = filled(folder.path());
+    writer.reader().set_last_copy(true);
+    damage(&dir, VALUE, 0);
+    assert!(writer.view().row(row(2)).is_err_and(|error| error.is_damage()));
 }
 
 #[test]

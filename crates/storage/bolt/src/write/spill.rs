@@ -123,7 +123,9 @@ impl Draft {
                 return Err(self.corrupt(Damage::new(PageId(page), "page is freed twice")));
             }
             allocator.free(run, tx).map_err(|damage| self.corrupt(damage))?;
-            self.checksum_as_read(run.start).into_iter().for_each(|old| digest.remove(old));
+            if let Some(old) = self.base().snapshot.view.checksums.get(run.start) {
+                digest.remove(old);
+            }
         }
         let mut freelist = None;
         if sync_freelist {
@@ -139,14 +141,6 @@ impl Draft {
         let (high_water, digest) = (allocator.high_water(), Some(digest));
         let meta = Meta { root, sequence, freelist, high_water, tx, digest, ..base };
         Ok(Spilled { meta, nodes_split, images, freed })
-    }
-
-    /// Returns the checksum of a node as this transaction has read it. If the node was damaged, the digest then keeps the difference.
-    fn checksum_as_read(&self, id: PageId) -> Option<Checksum> {
-        let snapshot = &self.base().snapshot;
-        let known = snapshot.view.checksums.get(id)?;
-        let damaged = self.base().damage().and_then(|_| snapshot.page_unvalidated(id).ok());
-        Some(damaged.map_or(known, |page| known.again(&page)))
     }
 
     /// Spills the nested buckets, then the bucket itself; returns its root page.

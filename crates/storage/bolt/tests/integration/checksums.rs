@@ -113,7 +113,7 @@ fn damage_in_an_open_file_fails_reads_commits_and_copies_of_that_page() {
 
     db.read().set_last_copy(true);
     assert!(victim(&db).is_err());
-    put(&db, b"key", b"victim2", b"1").unwrap();
+    assert!(matches!(put(&db, b"key", b"victim2", b"1"), Err(Error::Corrupt { .. })));
     drop(db);
     assert_eq!(open(&dir).unwrap().opened().mismatch, Some(Mismatch::Keys));
 }
@@ -152,7 +152,7 @@ fn stored_digest_never_changes() {
 }
 
 #[test]
-fn damaged_length_of_a_page_in_the_last_copy_fails_commits_without_a_panic() {
+fn damaged_length_of_a_page_fails_commits_without_a_panic() {
     let mut refusals = 0;
     for commits in 0..40_u8 {
         let folder = tempfile::tempdir().unwrap();
@@ -160,7 +160,6 @@ fn damaged_length_of_a_page_in_the_last_copy_fails_commits_without_a_panic() {
         let options = Options { page_size: 1024, sync: false, ..Options::default() };
         let db = Db::open(&dir, "db", &options).unwrap();
         (0..commits).for_each(|key| put(&db, b"key", &[key], &[key; 300]).unwrap());
-        db.read().set_last_copy(true);
         let file = content(&dir);
         let number = |at: usize| u64::from_le_bytes(file[at..at + 8].try_into().unwrap());
         let (_, root) = (number(64), number(32)).max((number(1024 + 64), number(1024 + 32)));

@@ -130,6 +130,16 @@ impl Live {
         self.apply.as_ref().or(self.node.apply_stage()).is_some_and(ApplyStage::is_quarantined)
     }
 
+    /// Fails if the member has found damage at its start, and would serve.
+    pub(super) fn check_start(&self) -> Step {
+        match self.backend.damage() {
+            Some(damage) if !self.is_quarantined() => {
+                Ok(broken("a damaged member does not serve", damage.evidence)?)
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Makes a whole pass. The backend records what it finds.
     pub(super) fn scrub(&self) {
         let mut scrub = backend::Scrub::default();

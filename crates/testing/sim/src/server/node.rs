@@ -360,6 +360,7 @@ impl Node {
             .apply_stage_mut()
             .expect("the stages begin inline")
             .check_damage(&mut around, &mut output)?;
+        live.check_start()?;
         live.node_in.extend(output.inputs.into_iter().map(Input::Replica));
         live.node.set_limits(env.swarm.log_limits);
         live.node.set_batch_interval(env.swarm.batch_interval);

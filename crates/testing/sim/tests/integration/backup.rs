@@ -113,7 +113,6 @@ struct Member {
     isolated_until: Option<Duration>,
     disk_heals_at: Duration,
     is_quarantined: bool,
-    is_damaged: bool,
     clock_error_ms: i64,
     /// Index of the last snapshot from the leader. The member's WAL has no earlier entries.
     wal_start: u64,
@@ -131,7 +130,6 @@ impl Member {
             isolated_until: None,
             disk_heals_at: now,
             is_quarantined: false,
-            is_damaged: false,
             clock_error_ms: 0,
             wal_start: 0,
         }
@@ -145,7 +143,6 @@ impl Member {
         *self = Self {
             clock_error_ms: self.clock_error_ms,
             wal_start: self.wal_start,
-            is_damaged: self.is_damaged,
             ..Self::start(settings, now)
         };
     }
@@ -356,7 +353,6 @@ impl World {
             // An isolated member notices late, so the read index has to stop it.
             is_current: true,
             is_quarantined: member.is_quarantined,
-            is_damaged: member.is_damaged,
             has_mismatch: self.has_mismatch,
             turn: backup::turn(member.settings.member_id.0, LEADER, 1..=3),
         };

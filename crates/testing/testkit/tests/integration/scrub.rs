@@ -20,8 +20,7 @@ const SCRUB: &str = "--scrub-interval=100ms";
 const VALUE: &[u8] = b"the value that gets damaged";
 const DAMAGED: &str = "the database is damaged";
 const OTHERS_DIFFER: &str = "scrubbing found members whose data differs from this member's";
-const LAST_COPY: &str =
-    "no voter has an intact database; this member keeps serving, and takes no full backups";
+const QUARANTINED: &str = "member is quarantined because its database is damaged";
 const NO_SOURCE: &str =
     "rejecting a membership change, because no voter with an intact database would remain";
 const REPAIRED: &str =
@@ -219,11 +218,26 @@ async fn check_quarantine(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Waits until a member that no other member can repair has named the ways on, and checks that it returns no value.
+async fn check_serves_nothing(cluster: &Cluster, node: usize) -> Result<()> {
+    let log = || std::fs::read_to_string(cluster.nodes()[node].log_path()).unwrap();
+    let address = cluster.nodes()[node].client_url.strip_prefix("http://").unwrap();
+    until_logged(cluster, node, QUARANTINED).await?;
+    for way in ["etcdutl recover", "etcdutl snapshot restore", "--accept-damage"] {
+        assert!(log().contains(way), "{way}");
+    }
+    until("the client port", async || std::net::TcpStream::connect(address).is_ok()).await?;
+    let codes = ["/livez", "/readyz"].map(|path| http(cluster, node, path).0);
+    assert_eq!(codes, [200, 503]);
+    assert!(api(cluster, node).range(read_victim()).await.is_err());
+    assert!(api(cluster, node).status().await.is_err(), "gRPC is not served");
+    Ok(())
+}
+
 /// Waits for a member's repair, and checks its result.
 async fn check_repair(cluster: &Cluster, node: usize) -> Result<()> {
     until_logged(cluster, node, REPAIRED).await?;
     put(api(cluster, node), "later", b"2").await;
-    assert_eq!(cluster.logged(node, LAST_COPY)?, 0);
     assert_eq!(api(cluster, node).range(read_victim()).await.unwrap().kvs[0].value, VALUE);
     assert!(
         file(cluster, node, "db.damaged").exists() && !file(cluster, node, "QUARANTINED").exists()
@@ -428,7 +442,7 @@ fn member_is_repaired_twice_without_a_restart() {
 }
 
 #[test]
-fn voters_that_are_all_damaged_serve_their_other_keys() {
+fn voters_that_are_all_damaged_serve_nothing_until_the_data_of_one_is_accepted() {
     with_cluster(&["ours"; 2], async |cluster| {
         cluster.set_variable(0, "ETCD_AUTO_REPAIR", "false");
         restart(cluster, 0, true).await?;
@@ -444,37 +458,20 @@ fn voters_that_are_all_damaged_serve_their_other_keys() {
         api(cluster, 1).defragment().await.unwrap();
         flip(&file(cluster, 1, "snap/db"), |value| value);
         for node in [0, 1] {
-            until_logged(cluster, node, LAST_COPY).await?;
+            check_serves_nothing(cluster, node).await?;
+        }
+
+        // This member has skipped a write, which is in its WAL.
+        cluster.stop_node(0).await?;
+        assert!(defrag(cluster, 0, &["--accept-damage"]));
+        cluster.start_node(0)?;
+        until_logged(cluster, 1, REPAIRED).await?;
+        for node in [0, 1] {
             put(api(cluster, node), "later", b"1").await;
             let skipped = pb::RangeRequest { key: "skipped".into(), ..read_victim() };
             assert_eq!(api(cluster, node).range(skipped).await.unwrap().kvs.len(), 1);
-            until("a failed read", async || api(cluster, node).range(read_victim()).await.is_err())
-                .await?;
         }
-        let from_start =
-            pb::WatchCreateRequest { key: "later".into(), start_revision: 2, ..Default::default() };
-        let watched = async { api(cluster, 1).watch(from_start).await?.next().await }.await;
-        assert!(format!("{:?}", watched.err()).contains("a watch has missed events"));
-        // The voters could decide this differently.
-        let compare = vec![pb::Compare {
-            key: "victim".into(),
-            target: pb::compare::CompareTarget::Value.into(),
-            ..Default::default()
-        }];
-        let request = Some(pb::request_op::Request::RequestPut(pb::PutRequest {
-            key: "lock".into(),
-            ..Default::default()
-        }));
-        let txn = pb::TxnRequest {
-            compare,
-            success: vec![pb::RequestOp { request }],
-            failure: Vec::new(),
-        };
-        assert!(api(cluster, 1).call(Request::Txn(txn)).await.is_err());
-        until("the quarantine", async || {
-            (0..2).all(|node| file(cluster, node, "QUARANTINED").exists())
-        })
-        .await
+        Ok(())
     });
 }
 
@@ -540,7 +537,19 @@ fn healthy_cluster_has_no_finding_during_writes_compactions_defragmentations_and
 }
 
 #[test]
-fn single_member_finds_a_byte_that_flipped_while_it_was_down_and_saves_no_snapshot() {
+fn single_member_with_a_malformed_row_names_the_ways_on() {
+    with_cluster(&["ours"], async |cluster| {
+        cluster.stop_node(0).await?;
+        // This is the length of the value.
+        flip(&file(cluster, 0, "snap/db"), |value| value - 1);
+        cluster.start_node(0)?;
+        let log = || std::fs::read_to_string(cluster.nodes()[0].log_path()).unwrap();
+        until("the advice", async || log().contains("etcdutl recover --dry-run")).await
+    });
+}
+
+#[test]
+fn single_member_with_a_byte_that_flipped_while_it_was_down_serves_nothing_until_it_is_accepted() {
     with_cluster(&["ours"], async |cluster| {
         let save = |cluster: &Cluster| {
             let mut etcdctl =
@@ -555,17 +564,37 @@ fn single_member_finds_a_byte_that_flipped_while_it_was_down_and_saves_no_snapsh
         let hashed = etcdutl.arg("hashkv").arg(file(cluster, 0, "snap/db")).timed_output().unwrap();
         assert!(String::from_utf8_lossy(&hashed.stderr).contains("checksum"));
         cluster.start_node(0)?;
-        until_logged(cluster, 0, LAST_COPY).await?;
-        cluster.wait_healthy(testenv::TIMEOUT).await?;
-        assert!(String::from_utf8_lossy(&save(cluster).stderr).contains("--accept-damage"));
-        assert!(!cluster.folder().join("backup.db").exists());
-        assert!(api(cluster, 0).member_add("http://127.0.0.1:1", false).await.is_err());
+        check_serves_nothing(cluster, 0).await?;
 
         cluster.stop_node(0).await?;
         assert!(defrag(cluster, 0, &["--accept-damage"]));
         cluster.start_node(0)?;
         cluster.wait_healthy(testenv::TIMEOUT).await?;
         assert!(save(cluster).status.success());
+        Ok(())
+    });
+}
+
+#[test]
+fn single_member_whose_write_meets_damage_serves_nothing_and_loses_no_write() {
+    with_cluster(&["ours"], async |cluster| {
+        restart(cluster, 0, false).await?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        damage_database(cluster, 0, |value| value).await?;
+        let request = pb::PutRequest { key: "victim".into(), prev_kv: true, ..Default::default() };
+        assert!(api(cluster, 0).put(request).await.is_err());
+        check_serves_nothing(cluster, 0).await?;
+
+        restart(cluster, 0, false).await?;
+        until("the second report", async || cluster.logged(0, QUARANTINED).unwrap() > 1).await?;
+        check_serves_nothing(cluster, 0).await?;
+
+        cluster.stop_node(0).await?;
+        assert!(defrag(cluster, 0, &["--accept-damage"]));
+        cluster.start_node(0)?;
+        cluster.wait_healthy(testenv::TIMEOUT).await?;
+        let last = pb::RangeRequest { key: "filler7".into(), ..Default::default() };
+        assert_eq!(api(cluster, 0).range(last).await.unwrap().kvs[0].value, [b'x'; 900][..]);
         Ok(())
     });
 }
@@ -592,29 +621,5 @@ fn alarms_of_a_removed_member_are_cleared() {
             matches!(&api(cluster, 0).status().await.unwrap().errors[..], [only] if only.starts_with(&kept))
         })
         .await
-    });
-}
-
-#[test]
-fn member_with_a_damaged_wal_begins_no_replay_and_keeps_voting() {
-    with_cluster(&["ours"; 2], async |cluster| {
-        cluster.set_variable(0, "ETCD_AUTO_REPAIR", "false");
-        stop_and_damage(cluster, 0, |value| value).await?;
-        cluster.start_node(0)?;
-        // Each write needs the quarantined member, so that has skipped the first one at the end.
-        put(api(cluster, 1), "skipped", VALUE).await;
-        for number in 0..8 {
-            put(api(cluster, 1), &format!("filler{number}"), &[b'x'; 900]).await;
-        }
-        flip(&file(cluster, 0, "wal/0000000000000000-0000000000000000.wal"), |value| value);
-
-        // With no intact copy left, it would replay the skipped entries on its own database.
-        api(cluster, 1).defragment().await.unwrap();
-        flip(&file(cluster, 1, "snap/db"), |value| value);
-        let waits = "failed to read the skipped entries from the WAL; waiting for a newer database";
-        until_logged(cluster, 0, waits).await?;
-        put(api(cluster, 1), "later", b"1").await;
-        assert_eq!(metric(cluster, 0, "retcd_scrub_quarantined"), Some(1.0));
-        Ok(())
     });
 }

@@ -200,8 +200,7 @@ impl Actions {
         if marker.is_none() {
             store.put(&StoreId::from(manifest.chain).to_string(), StoreId::NOTICE.into()).await?;
         }
-        let standing = standing(&self.handles.server);
-        if standing.is_quarantined || (standing.is_damaged && manifest.base.is_none()) {
+        if standing(&self.handles.server).is_quarantined {
             return Err("this member's data is damaged".into());
         }
         tokio::select! {

@@ -130,7 +130,7 @@ fn members_take_turns_with_followers_first_and_keep_the_retention() {
     world.run_for(seconds(1));
     assert_eq!(world.copies.len(), 5);
     world.isolate(1, HOUR);
-    world.members[2].is_damaged = true;
+    world.members[2].is_quarantined = true;
     world.run_for(seconds(10));
     assert_eq!(world.copies[5..], [LEADER]);
     world.store.check(&world.history);
@@ -143,18 +143,6 @@ fn peer_takes_over_from_a_quarantined_member() {
     world.run_for(seconds(4));
     assert_eq!((&world.copies[..], world.archivers()), (&[2][..], vec![2]));
     world.check_recovery();
-}
-
-#[test]
-fn damaged_members_that_serve_archive_their_log_but_take_no_full_backup() {
-    let (mut world, archiver) = World::archiving(|settings| settings.interval = seconds(10));
-    world.members.iter_mut().for_each(|member| member.is_damaged = true);
-    world.run_for(seconds(25));
-    world.check_recovery();
-    world.crash(archiver);
-    world.run_for(seconds(15));
-    world.check_recovery();
-    assert_eq!(world.copies.len(), 1);
 }
 
 #[test]
