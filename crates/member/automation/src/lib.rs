@@ -11,9 +11,10 @@
 //! | [`space`] | what follows from a shortage of disk space: a leadership transfer, the NOSPACE alarm, refusing clients | `server::tasks::space` |
 //! | [`pre_stop`] | whether the member of a deleted pod may stop | `server::http::pre_stop`, and the hook in `entrypoint` |
 //! | [`recovery`] | what a recovery, a restore in place and a reset do, and how members start afterwards | `etcdutl`, `server::member` |
+//! | [`origin`] | whether two members continue the same data after a restore | `peer`, `server::member::origin` |
 //! | [`reconfigure`] | the steps of `member replace` and `member shrink` | `etcdctl` |
 //!
-//! Members learn about each other from their [`MemberStatus`]. Nothing here is replicated, and a restart forgets all of it.
+//! Members learn about each other from their [`MemberStatus`]. Nothing here is replicated, and a restart forgets all but the records of [`origin`] and [`recovery`].
 //!
 //! Invariants
 //! - silence is no evidence: a removal, a promotion, a bootstrap and a quarantine each need responses that support it;
@@ -23,6 +24,7 @@ pub mod defrag;
 pub mod fitness;
 pub mod join;
 mod leader_priority;
+pub mod origin;
 pub mod pre_stop;
 mod promotion;
 pub mod reconfigure;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use automation::origin::Claim;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use ids::{ClusterId, MemberId};
 
@@ -19,6 +20,8 @@ pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 pub(crate) const RAFT_TO: HeaderName = HeaderName::from_static("x-raft-to");
 /// The sender limits its memory and raises no alarm while it replays entries, so a leader may send it many. Only retcd sends this.
 pub(crate) const SAFE_REPLAY: HeaderName = HeaderName::from_static("x-retcd-safe-replay");
+/// The sender's [`Claim`], in raft requests and in the responses that open a stream. Only retcd sends this.
+const ORIGIN: HeaderName = HeaderName::from_static("x-retcd-origin");
 
 /// Oldest cluster version that this member supports; the same for all versions 3.x.
 const OLDEST_CLUSTER: MajorMinor = MajorMinor { major: 3, minor: 0 };
@@ -119,6 +122,18 @@ impl Identity {
 /// Returns the value of a header, if it is valid text.
 pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok())
+}
+
+/// Returns the header with a claim, if there is one.
+pub(crate) fn claim_header(claim: Option<Claim>) -> HeaderMap {
+    let json = claim.map(|claim| serde_json::to_string(&claim).expect("a claim has no map"));
+    let value = json.map(|json| HeaderValue::try_from(json).expect("its JSON is printable ASCII"));
+    value.into_iter().map(|value| (ORIGIN, value)).collect()
+}
+
+/// Returns the sender's claim. A claim that this release cannot read counts as none.
+pub(crate) fn claim(headers: &HeaderMap) -> Option<Claim> {
+    serde_json::from_str(text(headers, &ORIGIN)?).ok()
 }
 
 /// Parses a hexadecimal id, as used in paths and headers.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use super::codec::{Decoder, StreamKind};
 use super::dial::{DialError, is_refusal};
-use super::headers::RAFT_TO;
+use super::headers::{RAFT_TO, claim};
 use super::status::{LogThrottle, Status};
 use super::stream_reader::{LastRead, ReadError, StreamReader};
 use super::urls::Urls;
@@ -134,7 +134,7 @@ impl Incoming {
     async fn ask_at(&self, url: &Url) -> Result<Stream, AskError> {
         let path =
             format!("/raft/stream/{}/{}", self.kind.segment(), self.shared.identity.member_id);
-        let mut headers: HeaderMap = self.shared.request_headers.clone();
+        let mut headers: HeaderMap = self.shared.headers_for(self.peer);
         if let Ok(to) = HeaderValue::from_str(&self.peer.to_string()) {
             headers.insert(RAFT_TO, to);
         }
@@ -171,6 +171,7 @@ impl Incoming {
         match head.status {
             StatusCode::OK => {
                 self.status.note_headers(&head.headers);
+                self.shared.host.met(self.peer.0, claim(&head.headers));
                 Ok(stream)
             }
             StatusCode::GONE => Err(AskError::Removed),

@@ -33,6 +33,7 @@
 //! - each message goes to a single channel; on a stream, messages of a kind keep their order;
 //! - a message is sent at most once, and [`Host::not_sent`] gets only those that were never written to a socket;
 //! - a response below `/raft` counts only if it has this cluster's id, because any program may answer at a peer's address;
+//! - no raft request is accepted from a member whose [`Claim`] conflicts with this member's;
 //! - a stream that this member writes has at most one connection: a newer one ends the older;
 //! - a received database gets its final name only when it is durable, and raft gets no snapshot without its database;
 //! - strangers can use only bounded resources: connections, those of them without a request yet, the time for a request to
@@ -82,6 +83,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use automation::origin::Claim;
 use ids::MemberId;
 use locks::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -141,6 +143,12 @@ pub trait Host: Send + Sync + std::fmt::Debug + 'static {
     fn pause_after(&self, _took: vfs::Times) -> std::time::Duration {
         std::time::Duration::ZERO
     }
+    /// Returns what this member tells that peer about the origin of its data.
+    fn claim(&self, _peer: u64) -> Option<Claim> {
+        None
+    }
+    /// Reports that a stream to or from that peer was opened, with the peer's claim if it makes one.
+    fn met(&self, _peer: u64, _claim: Option<Claim>) {}
     /// Returns true if that member was removed from the cluster.
     fn is_removed(&self, id: u64) -> bool;
     /// Called when a member of this cluster says that this member was removed from it. This member must then stop.
@@ -211,6 +219,13 @@ enum RejectReason {
 }
 
 impl Shared {
+    /// Returns the headers of a raft request to that peer.
+    fn headers_for(&self, peer: NodeId) -> HeaderMap {
+        let mut all = self.request_headers.clone();
+        all.extend(headers::claim_header(self.host.claim(peer.0)));
+        all
+    }
+
     fn check(&self, message: &Message) -> Result<(), RejectReason> {
         if self.host.is_removed(message.from.0) {
             return Err(RejectReason::Removed);

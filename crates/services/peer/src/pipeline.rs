@@ -69,7 +69,7 @@ impl Sender {
         let encoded = encode_message(message);
         self.status.figures().sent_bytes.add(encoded.len() as u64);
         let question = Question::post("/raft", encoded)
-            .with_headers(self.shared.request_headers.clone())
+            .with_headers(self.shared.headers_for(message.to))
             .protobuf();
         // Messages have a few MiB at most, and a peer answers as soon as raft has the message. etcd sets no limit here, so it
         // hangs until the operating system gives up a dead connection.

@@ -24,7 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use super::codec::{StreamKind, decode_posted};
-use super::headers::{PEER_URLS, RAFT_TO, SERVER_FROM, parse_id, text};
+use super::headers::{PEER_URLS, RAFT_TO, SERVER_FROM, claim, claim_header, parse_id, text};
 use super::metrics::PeerFigures;
 use super::snapshot_receive::{self, ReceiveError};
 use super::stream_writer::StreamWriter;
@@ -168,7 +168,29 @@ impl Transport {
             }
             return Err(refused("cluster ID mismatch"));
         }
-        Ok(())
+        self.check_origin(headers)
+    }
+
+    /// Refuses a caller that has this cluster's id, but other data because of a restore.
+    fn check_origin(&self, headers: &HeaderMap) -> Result<(), Refusal> {
+        let from = text(headers, &SERVER_FROM).and_then(parse_id).unwrap_or(UNKNOWN_MEMBER);
+        let (Some(own), Some(theirs)) = (self.shared.host.claim(from), claim(headers)) else {
+            return Ok(());
+        };
+        let Err(conflict) = own.check(&theirs) else { return Ok(()) };
+        if let Some(count) = self.shared.refused.is_due() {
+            tracing::warn!(
+                sender = %MemberId(from),
+                receiver = %self.shared.identity.member_id,
+                count,
+                reason = %conflict,
+                advice = "Decide which data to keep. Stop each member that has the other data, and move that data aside. If the remaining \
+                          members have a quorum, `etcdutl reset` does that, and lets the member join them. Otherwise stop all members, and \
+                          restore each from the same file",
+                "refused a member whose data does not continue the same restore"
+            );
+        }
+        Err(Refusal(StatusCode::PRECONDITION_FAILED, conflict.to_string().into()))
     }
 
     fn check_connected(&self) -> Result<(), Refusal> {
@@ -354,7 +376,10 @@ fn stream_checked(transport: &Transport, request: &Request) -> Result<Response, 
     // After the peer is looked up: if the transport disconnects later, it stops these channels.
     transport.check_connected()?;
     let writer = peer.attach(kind).ok_or_else(|| not_found("error sender not found"))?;
+    let host = &transport.shared.host;
+    host.met(from, claim(headers));
     let mut response = Response::new(Body::new(PendingBody));
+    response.headers_mut().extend(claim_header(host.claim(from)));
     response.extensions_mut().insert(TakeOver {
         writer: Arc::new(writer),
         executor: transport.shared.options.streams.clone(),

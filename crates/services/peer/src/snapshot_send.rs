@@ -137,7 +137,7 @@ impl Sending {
         blocks: BlockReceiver,
         db_bytes: u64,
     ) -> Result<(), PostError> {
-        let mut headers = self.shared.request_headers.clone();
+        let mut headers = self.shared.headers_for(message.to);
         let octets = HeaderValue::from_static("application/octet-stream");
         headers.insert(header::CONTENT_TYPE, octets);
         let mut head = BytesMut::new();

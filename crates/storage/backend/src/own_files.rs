@@ -33,6 +33,8 @@ pub enum OwnFile {
     OldDigest,
     /// A marker of release 0.1.0. It becomes [`Self::Unconfirmed`].
     OldSuspect,
+    /// Where the data of the member and of its peers came from.
+    Origin,
     /// The marker of a member that is out of service. See [`crate::Damage::store`].
     Quarantined,
     /// The cluster that a recovery or a restore in place has replaced.
@@ -60,6 +62,7 @@ impl OwnFile {
             Self::Mismatch => "MISMATCH",
             Self::OldDigest => "digest",
             Self::OldSuspect => "SUSPECT",
+            Self::Origin => "ORIGIN",
             Self::Quarantined => "QUARANTINED",
             Self::Recovered => "RECOVERED",
             Self::Reset => "RESET",

@@ -120,10 +120,13 @@ impl Member {
             snap_dir: Arc::clone(&parts.dirs.snap),
         });
         let has_no_peers = founded_alone(config, parts.machine.membership());
-        let streams = connect_peers(&server, &parts, dialler, joining)?;
+        let (origin, origin_changes) =
+            watch::channel(super::origin::read(config)?.unwrap_or_default());
+        let streams = connect_peers(&server, &parts, dialler, joining, origin)?;
         let Threads { stages, failed, watching, activities } =
             start_threads(&server, parts, node_inbox, streams, feed.map(Tap::new), epoch)?;
         let mut tasks = spawn_tasks(&server, activities, wal_scrubber);
+        tasks.spawn(super::origin::keep(Arc::clone(config), origin_changes));
         if !has_no_peers {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
         }
@@ -372,6 +375,7 @@ fn connect_peers(
     parts: &::bootstrap::Member,
     dialler: &Dialler,
     joining: Option<Joining>,
+    origin: watch::Sender<automation::origin::Record>,
 ) -> Result<Streams, StartError> {
     let LocalMember { cluster_id, member_id, version } = server.local;
     let Pipeline { cluster, peers, pacer, .. } = server.pipeline.clone();
@@ -393,7 +397,7 @@ fn connect_peers(
             poller: Arc::clone(&poller),
         },
         peer::SizeLimits::new(&server.memory.limits, server.config.max_request_bytes),
-        peers.transport_host(cluster, pacer, server.storage.volumes.clone()),
+        peers.transport_host(cluster, pacer, server.storage.volumes.clone(), origin),
         tokio::runtime::Handle::current(),
     );
     // A joining member has no membership yet: the log or a snapshot brings it. Until then, the members of `--initial-cluster`

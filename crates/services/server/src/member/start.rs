@@ -228,6 +228,7 @@ async fn open_files(
             has_begun,
             is_cancelled,
         )?;
+        super::origin::begin(&own_config, &parts, joining.is_some())?;
         Ok((parts, joining))
     });
     bootstrap::log_if_slow(opening, &config.db_path(), bootstrap::SLOW_OPEN).await

@@ -5,6 +5,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use automation::origin::{Claim, Record};
 use inbound::descriptors::{self, Reserve};
 use machine::{Membership, PeerChange};
 use peer::{Delivery, Dialler, Host, MemberRow, PeerClient, Transport};
@@ -129,12 +130,14 @@ impl Peers {
         cluster: Arc<ClusterView>,
         pacer: Arc<Pacer>,
         volumes: stages::Volumes,
+        origin: watch::Sender<Record>,
     ) -> Arc<dyn Host> {
         Arc::new(TransportHost {
             node: self.node.clone(),
             cluster,
             pacer,
             volumes,
+            origin,
             removed: self.removed.clone(),
         })
     }
@@ -152,6 +155,7 @@ struct TransportHost {
     cluster: Arc<ClusterView>,
     pacer: Arc<Pacer>,
     volumes: stages::Volumes,
+    origin: watch::Sender<Record>,
     removed: watch::Sender<bool>,
 }
 
@@ -197,6 +201,14 @@ impl Host for TransportHost {
 
     fn pause_after(&self, took: vfs::Times) -> Duration {
         self.pacer.pause_after(took)
+    }
+
+    fn claim(&self, peer: u64) -> Option<Claim> {
+        Some(self.origin.borrow().claim(peer))
+    }
+
+    fn met(&self, peer: u64, claim: Option<Claim>) {
+        self.origin.send_if_modified(|record| record.meet(peer, claim.as_ref()));
     }
 
     fn is_removed(&self, id: u64) -> bool {

@@ -67,32 +67,6 @@ fn follower_hashes_its_compactions_once_the_leader_checks_them() {
     assert_eq!(site.ctl(0, "alarm list").unwrap(), "");
 }
 
-/// Its bootstrap entries have the indexes and the term of those that the restore has written.
-#[test]
-fn empty_member_of_a_restored_cluster_gets_a_snapshot() {
-    let mut site = Site::running(3, &["--snapshot-count=300", "--unsafe-no-fsync"]);
-    write(&site, "large", 1, 1_000_000);
-    site.ctl(0, "put k restored").unwrap();
-    let file = site.path("backup.db");
-    site.ctl(0, &format!("snapshot save {}", file.display())).unwrap();
-    (0..3).for_each(|member| site.lose_data(member));
-    let cluster = [0, 1, 2].map(|member| format!("m{member}={}", site.peer_url(member))).join(",");
-    for member in 0..2 {
-        let (data, url) = (site.data(member), site.peer_url(member));
-        site.utl(&format!(
-            "snapshot restore {} --name=m{member} --data-dir={} --initial-cluster={cluster} --initial-advertise-peer-urls={url}",
-            file.display(),
-            data.display()
-        ));
-        site.start(member, &[]);
-    }
-    site.wait_for_value(0, "restored");
-    write(&site, "small", 300, 1);
-    site.start(2, &[]);
-    site.wait_for_log(2, "received and saved database snapshot");
-    site.wait_for_value(2, "restored");
-}
-
 #[test]
 fn follower_that_replays_more_than_its_quota_raises_no_alarm() {
     let mut site = Site::running(3, &["--quota-backend-bytes=20000000", "--unsafe-no-fsync"]);

@@ -32,6 +32,7 @@ mod point_in_time;
 mod recover;
 mod released;
 mod removal;
+mod restored_members;
 mod scheduled_backups;
 mod scrub;
 mod tracing;
