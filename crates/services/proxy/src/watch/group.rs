@@ -278,7 +278,8 @@ impl Group {
 
 async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i64) {
     for mut watcher in std::mem::take(&mut broadcast.watchers) {
-        // The broadcast was resumed with the token of its first watcher, which may have expired long ago.
+        // The broadcast was resumed with the token of its first watcher, which may have expired long ago. Or authentication was
+        // turned on, and the client may have a password.
         if broadcast.is_confirmed && is_token_refusal(reason) {
             watcher.ask_to_resume();
         } else {

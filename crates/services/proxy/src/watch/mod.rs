@@ -87,9 +87,9 @@ impl Range {
     }
 }
 
-/// Returns true if an error's text says that a token is no longer valid.
+/// Returns true if an error's text says that the client needs a new token, or its first one.
 fn is_token_refusal(text: &str) -> bool {
-    [Error::InvalidAuthToken, Error::AuthOldRevision]
+    [Error::InvalidAuthToken, Error::AuthOldRevision, Error::UserEmpty]
         .iter()
         .any(|error| text.ends_with(error.message()))
 }

@@ -45,7 +45,7 @@ pub(super) fn split(mut events: Vec<Event>) -> Vec<Vec<Event>> {
 
 /// Ends a stream whose watches the proxy cannot resume. Clients open a new stream after this status.
 pub(super) fn resume_with_new_token() -> Status {
-    Status::unavailable("grpc-proxy: cannot resume the watches with an expired token; resume them")
+    Status::unavailable("grpc-proxy: cannot resume the watches without a valid token; resume them")
 }
 
 /// See the module.

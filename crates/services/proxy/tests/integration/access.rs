@@ -4,7 +4,7 @@ use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest,
-    AuthUserDeleteRequest, AuthenticateRequest,
+    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthenticateRequest,
 };
 use rpc::errors::Error;
 
@@ -131,6 +131,29 @@ async fn watch_is_shared_within_a_user_and_ends_with_that_users_permission() {
         assert!(end.canceled && end.cancel_reason.ends_with("permission denied"), "{end:?}");
     }
     assert_eq!(seen(&next(&mut roots).await.events), [pair("k", "1")]);
+}
+
+#[tokio::test]
+async fn watch_asks_for_a_login_after_auth_enable_and_after_a_new_password() {
+    let cluster = Cluster::start();
+    let proxy = cluster.proxy().await;
+    let open = async |client: Client| {
+        let (watches, mut events) = client.watch_stream().await.unwrap();
+        watches.create(WatchCreateRequest { key: "k".into(), ..Default::default() }).await.unwrap();
+        assert!(within("creation", events.message()).await.unwrap().unwrap().created);
+        (watches, events)
+    };
+    let anonymous = open(proxy.client().await).await;
+    let root = enable_auth(&cluster).await;
+    let alice = open(log_in(proxy.client().await, "alice").await).await;
+    let (name, password) = ("alice".to_owned(), "new".to_owned());
+    let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    root.user_change_password(change).await.unwrap();
+    root.put("k", "secret").await.unwrap();
+    for (_watches, mut events) in [anonymous, alice] {
+        let end = within("end", events.message()).await.unwrap_err();
+        assert_eq!(end.code(), tonic::Code::Unavailable, "{end}");
+    }
 }
 
 #[tokio::test]

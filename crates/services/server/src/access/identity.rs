@@ -69,6 +69,17 @@ pub(crate) struct Authenticated {
     pub(super) password_hash: Option<Bytes>,
 }
 
+/// The client of an open stream, after a change of users or roles.
+#[derive(Debug, Clone)]
+pub(crate) enum StreamUser {
+    /// Its login or its certificate still stands for this user.
+    Valid(Arc<str>),
+    /// It has logged in as this user, who has since been deleted or got a new password.
+    LoggedOut(Arc<str>),
+    /// It has proved no user, for example because the stream began while authentication was off.
+    Unknown,
+}
+
 impl fmt::Debug for Given {
     /// Leaves the token out.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -14,8 +14,8 @@
 //! A read checks the permissions, reads the rows, and then checks that the permissions have not changed meanwhile
 //! ([`Access::recheck`]). So no client sees rows that were written after it lost its permission.
 //!
-//! A watch ends when its user may no longer read its whole range: the user was deleted, or has lost a role or a permission.
-//! A new password does not end it, since it changes no permission. etcd lets all these watches go on. See `grpc::watch`.
+//! A watch ends when a new one would be refused: authentication was turned on, or its user was deleted, has a new password, or has lost a
+//! role or a permission. etcd lets all these watches go on. See `grpc::watch`.
 //!
 //! A stream, or a call that waits, keeps the user of its token after the token has expired ([`Authenticated`]). That ends when the user
 //! is deleted or gets a new password.
@@ -51,7 +51,7 @@ use locks::{Mutex, RwLock};
 use raft::LogIndex;
 use tokio::time::Duration;
 
-pub(crate) use identity::{Authenticated, ConnectionInfo, Credentials, Identity};
+pub(crate) use identity::{Authenticated, ConnectionInfo, Credentials, Identity, StreamUser};
 pub(crate) use operator::{basic_auth, basic_login};
 pub(crate) use passwords::{PasswordError, Passwords};
 pub(crate) use repeat_limit::RepeatLimit;
@@ -264,7 +264,8 @@ impl Access {
                 return Ok(None);
             };
             let rights = self.rights();
-            if rights.revision() == revision {
+            // A signed token can be ahead of this member.
+            if rights.revision() <= revision {
                 let password_hash = password_hash_of(&rights, &user);
                 return Ok(Some(Authenticated { user, password_hash }));
             }
@@ -272,6 +273,25 @@ impl Access {
             if rights.revision() == before {
                 return Ok(None);
             }
+        }
+    }
+
+    /// Returns who the client of an open stream is under these permissions, for which authentication must be on. The age of its token does
+    /// not count.
+    pub(crate) fn stream_user(&self, credentials: &Credentials, rights: &Snapshot) -> StreamUser {
+        let Some(given) = credentials.given() else { return StreamUser::Unknown };
+        match (&given.authenticated, &given.common_name) {
+            (Some(Authenticated { user, password_hash }), _) => {
+                if password_hash_of(rights, user) == *password_hash {
+                    StreamUser::Valid(Arc::clone(user))
+                } else {
+                    StreamUser::LoggedOut(Arc::clone(user))
+                }
+            }
+            (None, Some(name)) if given.token.is_none() && self.trusts_certificates => {
+                StreamUser::Valid(Arc::clone(name))
+            }
+            (None, _) => StreamUser::Unknown,
         }
     }
 

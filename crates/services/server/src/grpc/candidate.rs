@@ -35,6 +35,7 @@ use super::local_client::{
     Caller, as_client_error, created_at, delete_op, end_of, found_by, key_of, oldest_below,
     prefix_of, put_op, range_op, revision_of,
 };
+use super::watch::LOGIN_ENDED;
 
 /// A call that has got the lock, or the leadership.
 #[derive(Debug)]
@@ -286,8 +287,8 @@ async fn through_outages<T, F: Future<Output = Result<T, Status>>>(
     }
 }
 
-/// Waits until a key that existed at the revision of `seen` is deleted. Also returns if the history since then is compacted; the caller
-/// must then read again.
+/// Waits until a key that existed at the revision of `seen` is deleted. Also returns if the history since then is compacted, or the
+/// caller's login has ended; the caller must then read again.
 async fn wait_until_deleted(
     caller: &Caller,
     key: Bytes,
@@ -296,7 +297,14 @@ async fn wait_until_deleted(
     let start_revision = revision_of(seen.as_ref());
     let request = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
     let mut answers = caller.watch(request).await?;
-    while let Some(answer) = answers.message().await.map_err(as_client_error)? {
+    loop {
+        let answer = match answers.message().await {
+            Ok(Some(answer)) => answer,
+            Ok(None) => return Err(Status::unknown("lost watcher waiting for delete")),
+            // The next read fails with the error that a new call would get.
+            Err(status) if status.message() == LOGIN_ENDED => return Ok(()),
+            Err(status) => return Err(as_client_error(status)),
+        };
         let is_deleted = |event: &proto::mvccpb::Event| event.r#type() == EventType::Delete;
         if answer.compact_revision != 0 || answer.events.iter().any(is_deleted) {
             return Ok(());
@@ -305,5 +313,4 @@ async fn wait_until_deleted(
             return Err(Status::unknown(answer.cancel_reason));
         }
     }
-    Err(Status::unknown("lost watcher waiting for delete"))
 }

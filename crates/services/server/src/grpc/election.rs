@@ -23,6 +23,7 @@ use tonic::body::Body;
 use super::call::Call;
 use super::candidate;
 use super::local_client::{self, Caller};
+use super::watch::LOGIN_ENDED;
 
 /// Capacity of the queue of proclamations for an observing client. Further ones stay in the watch.
 const OBSERVED_AHEAD: usize = 16;
@@ -80,8 +81,12 @@ pub(super) async fn observe(call: &Call, request: LeaderRequest) -> Result<Body,
             () = client.closed() => {}
             end = observing => {
                 if let Err(error) = end {
-                    // As in etcd, the stream ends without an error.
                     tracing::debug!(error = error.message(), "election observe stream failed");
+                    // As in etcd, other failures end the stream without an error.
+                    if error.message() == LOGIN_ENDED {
+                        // Fails if the client has gone.
+                        let _ = client.send(Err(error)).await;
+                    }
                 }
             }
         }

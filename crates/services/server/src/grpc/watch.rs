@@ -5,21 +5,16 @@
 //! encoded here. So the stream does not use tonic's encoder, which also copies each response into a buffer that never shrinks:
 //! [`Responses`] is the body of the response, which it sends in chunks (`output`).
 //!
-//! A stream gets no events that its user may no longer read. After each change of permissions, and before the next message,
-//! it checks the ranges of its watchers, and ends if one of them is refused. The official client ignores the reason of a
-//! canceled watcher, but returns the status of an ended stream. So the status says what the client has to do:
-//! - `PermissionDenied`: no watcher may go on, and the client reports this error;
-//! - `Unavailable`: some may go on. The client resumes all of them without a gap, and gets the reason for each refused one.
-//!
-//! Watchers from the time before authentication was enabled belong to no user, and go on, as in etcd.
+//! A stream gets no events that a new stream of its client would not get: see [`permissions`].
 
 mod output;
+mod permissions;
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -40,21 +35,19 @@ use super::leader_guard::LeaderGuard;
 use super::stall_guard::StallGuard;
 use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
-use crate::driver::watching::{CHUNK_BYTES, OpenStream, RangeCounts, SMALL_CHUNK_BYTES};
+use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES};
 use crate::observe::audit::{Class, Record, Verdict};
 use crate::observe::traces;
 use crate::observe::traffic::{self, StreamClient};
 use crate::state::Server;
 use crate::state::rate_limits::range_has_prefix;
 use output::Output;
+pub(super) use permissions::LOGIN_ENDED;
+use permissions::{Passed, Permissions};
 
 /// Pause before checking again whether a stream's queue has room for the responses to further requests. It is etcd's interval
 /// for retrying events that did not fit.
 const ROOM_PAUSE: Duration = Duration::from_millis(10);
-
-/// Tells a client that it may resume its watches, except for some.
-const SOME_DENIED: &str =
-    "etcdserver: permission denied for some watches of this stream; resume them";
 
 /// Ends a stream whose evicted events cannot be read. The client resumes its watches, and learns which ones are compacted.
 const EVENTS_LOST: &str = "etcdserver: unsent events exceeded --memory-limit and are no longer in history; resume the watches";
@@ -70,18 +63,17 @@ pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::bo
     };
     let stream = Arc::new(OpenStream::new(call.services().watching()));
     let (end, ended) = oneshot::channel();
-    let user = Arc::clone(&client.user);
     let credentials = call.lasting_credentials();
     let spans = credentials.span.is_some().then(|| Arc::new(Spans::default()));
+    let permissions = Permissions::new(server, credentials.clone());
+    let passed = permissions.passed();
     let caller =
         Caller { server: Arc::clone(server), credentials, client, is_external: call.is_external() };
-    let reader = Reader { stream: Arc::clone(&stream), caller, spans: spans.clone() };
+    let reader = Reader { stream: Arc::clone(&stream), caller, passed, spans: spans.clone() };
     let reading = tokio::spawn(read_requests(reader, requests, end));
     tonic::body::Body::new(Responses {
         server: Arc::clone(server),
-        user,
-        checked_revision: server.access.revision_in_force(),
-        check: None,
+        permissions,
         stream,
         fragment_bytes: server.message_bytes_max(),
         messages: VecDeque::new(),
@@ -112,6 +104,10 @@ async fn read_requests(
                 Some(RequestUnion::CreateRequest(create)) => reader.create(&create).await,
                 Some(RequestUnion::CancelRequest(cancel)) => {
                     tracing::debug!(watch_id = cancel.watch_id, "cancelling a watch");
+                    // A cancelled watcher would escape the check, but its events stay in the queue.
+                    while !reader.passed.is_current(&reader.caller.server) {
+                        tokio::time::sleep(ROOM_PAUSE).await;
+                    }
                     stream.cancel(cancel.watch_id).await;
                 }
                 Some(RequestUnion::ProgressRequest(_)) => stream.request_progress().await,
@@ -136,6 +132,7 @@ async fn read_requests(
 struct Reader {
     stream: Arc<OpenStream>,
     caller: Caller,
+    passed: Passed,
     spans: Option<Arc<Spans>>,
 }
 
@@ -317,12 +314,7 @@ fn reason(refused: auth::Error) -> String {
 #[derive(Debug)]
 struct Responses {
     server: Arc<Server>,
-    /// See [`Caller::client`].
-    user: Arc<OnceLock<Arc<str>>>,
-    /// Revision of the permissions at the last check of all watchers.
-    checked_revision: u64,
-    /// The result of that check, while the watch thread has not sent it.
-    check: Option<oneshot::Receiver<RangeCounts>>,
+    permissions: Permissions,
     fragment_bytes: usize,
     messages: VecDeque<Message>,
     output: Output,
@@ -356,48 +348,6 @@ impl Responses {
         }
     }
 
-    /// Whether permissions have changed since the last check. Costs one load of an atomic.
-    fn must_check(&self) -> bool {
-        self.server.access.revision_in_force() != self.checked_revision
-    }
-
-    /// Returns the status that ends the stream if its user may no longer read the range of a watcher. See the module's
-    /// documentation.
-    fn poll_permissions(&mut self, context: &mut Context<'_>) -> Poll<Option<Status>> {
-        loop {
-            if let Some(check) = &mut self.check {
-                let counts = ready!(Pin::new(check).poll(context));
-                self.check = None;
-                let status = match counts {
-                    Ok(RangeCounts { refused: 0, .. }) => continue,
-                    Ok(RangeCounts { passed: 0, .. }) => {
-                        status::of_auth(auth::Error::PermissionDenied)
-                    }
-                    Ok(_) => Status::unavailable(SOME_DENIED),
-                    Err(_) => Error::Stopped.into(),
-                };
-                let user = self.user.get().map(|user| &**user);
-                tracing::info!(user, reason = status.message(), "ending a watch stream");
-                return Poll::Ready(Some(status));
-            }
-            if !self.must_check() {
-                return Poll::Ready(None);
-            }
-            self.begin_check();
-        }
-    }
-
-    fn begin_check(&mut self) {
-        self.checked_revision = self.server.access.revision_in_force();
-        let Some(user) = self.user.get().cloned() else { return };
-        let rights = self.server.access.rights();
-        self.check = Some(self.stream.check_ranges(move |key, end| {
-            // The identity was proved when the watchers were created. Only the permissions count now.
-            let caller = auth::Caller { user: &user, revision: rights.revision() };
-            rights.check_read(caller, key, end).is_ok()
-        }));
-    }
-
     /// Returns the status that ends the stream, if it must end.
     fn end(&mut self, context: &mut Context<'_>) -> Option<Status> {
         if let Some(guard) = &mut self.guard
@@ -422,7 +372,7 @@ impl Responses {
     /// Encodes messages until the output fills a chunk. Returns the status that ends the stream, if it must end.
     fn fill_output(&mut self, context: &mut Context<'_>) -> Option<Status> {
         while self.output.len_bytes() < CHUNK_BYTES {
-            match self.poll_permissions(context) {
+            match self.permissions.poll_check(&self.stream, context) {
                 Poll::Ready(None) => {}
                 Poll::Ready(Some(status)) => return Some(status),
                 Poll::Pending => return self.end(context),
@@ -441,7 +391,7 @@ impl Responses {
                 return Some(Status::unavailable(automation::reconfigure::DAMAGED));
             }
             // Permissions that changed before the waker was registered would not wake this task.
-            if self.messages.is_empty() && !self.must_check() {
+            if self.messages.is_empty() && !self.permissions.have_changed() {
                 break;
             }
         }

@@ -59,6 +59,17 @@ impl V2State {
         Ok(found.into_event(is_recursive, now()))
     }
 
+    /// Returns the value of a key. The store's statistics do not count this read.
+    pub(crate) fn peek(&self, path: &str) -> Option<String> {
+        let mut value = None;
+        self.lock().store.for_each(path, |node| {
+            if node.key == path && !node.dir {
+                value = node.value;
+            }
+        });
+        value
+    }
+
     /// Reports a change, and wakes the watchers for which the store has events. The caller must not have the store locked.
     pub(crate) fn notify(&self) {
         self.changes.send_replace(());

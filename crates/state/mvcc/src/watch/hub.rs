@@ -112,6 +112,8 @@ pub(super) struct Stream {
     /// Slot of each watcher, by id. `None` for a watcher that compaction ended: its id stays in use until the client
     /// cancels it, as in etcd.
     watchers: BTreeMap<i64, Option<u32>>,
+    /// The key and the range end of each watcher that compaction ended. Its last events may still be on their way to the client.
+    compacted: BTreeMap<i64, (Vec<u8>, Vec<u8>)>,
     next_id: i64,
     queue: Arc<Queue>,
     /// All lagging watchers, even if they wait for room in the queue.
@@ -237,6 +239,7 @@ impl Hub {
         let next_tick = now.saturating_add(progress_every);
         let stream = Stream {
             watchers: BTreeMap::new(),
+            compacted: BTreeMap::new(),
             next_id: 0,
             queue,
             lagging: BTreeSet::new(),
@@ -390,6 +393,7 @@ impl Hub {
     pub fn cancel(&mut self, stream_id: StreamId, watch_id: i64, store_revision: i64) {
         let Some(stream) = self.stream_mut(stream_id) else { return };
         let Some(watcher) = stream.watchers.remove(&watch_id) else { return };
+        stream.compacted.remove(&watch_id);
         if let Some(slot) = watcher {
             self.remove_watcher(slot);
         }
@@ -645,12 +649,14 @@ impl Hub {
         self.wakers.extend(streams.filter_map(|stream| stream.queue.take_waker()));
     }
 
-    /// Returns the range of each watcher of a stream: a key, and a range end as in requests.
+    /// Returns the range of each watcher that a stream has not cancelled: a key, and a range end as in requests.
     pub fn ranges(&self, id: StreamId) -> impl Iterator<Item = (&[u8], &[u8])> {
         let slots =
             self.stream(id).into_iter().flat_map(|stream| stream.watchers.values().flatten());
         let watchers = slots.filter_map(|slot| self.watcher(*slot));
-        watchers.map(|watcher| self.groups.get(watcher.group).range())
+        let compacted = self.stream(id).into_iter().flat_map(|stream| stream.compacted.values());
+        let running = watchers.map(|watcher| self.groups.get(watcher.group).range());
+        running.chain(compacted.map(|(key, end)| (key.as_slice(), end.as_slice())))
     }
 
     /// Calls [`Queue::take`] for one message, and [`Hub::resume`] if needed. For a caller on the hub's thread.
@@ -845,10 +851,13 @@ impl Hub {
     pub(super) fn end_compacted_watcher(&mut self, slot: u32, compact_revision: i64) {
         let Some(watcher) = self.watcher(slot) else { return };
         let (stream, id) = (watcher.stream, watcher.id);
+        let (key, end) = self.groups.get(watcher.group).range();
+        let range = (key.to_vec(), end.to_vec());
         let body = Body::Compacted { compact_revision };
         self.remove_watcher(slot);
         if let Some(stream) = self.streams[stream as usize].stream.as_mut() {
             stream.watchers.insert(id, None);
+            stream.compacted.insert(id, range);
         }
         self.enqueue(stream, Message { watch_id: id, revision: 0, may_fragment: false, body });
         self.send_owed_progress(stream);

@@ -899,6 +899,24 @@ fn watch_from_the_past_without_events_gets_progress() {
     assert_eq!(test.drain(stream), ["0 r2 created", "0 r2 progress", "-1 r2 progress"]);
 }
 
+/// A client that has lost its permission must not get the queued events by waiting for a compaction.
+#[test]
+fn range_of_a_compacted_watch_is_listed_until_it_is_cancelled() {
+    let mut test = TestHub::new();
+    for _ in 0..5 {
+        test.write(&["+k"]);
+    }
+    test.history.compacted = 4;
+    let stream = test.stream();
+    let create = WatchCreateRequest { key: "k".into(), start_revision: 3, ..Default::default() };
+    test.create(stream, create);
+    test.catch_up();
+    assert_eq!(test.hub.stats().watchers, 0);
+    assert_eq!(Vec::from_iter(test.hub.ranges(stream).map(|(key, _)| key)), [b"k"]);
+    test.hub.cancel(stream, 0, 6);
+    assert_eq!(test.hub.ranges(stream).count(), 0);
+}
+
 #[test]
 fn watch_that_a_compaction_overtakes_while_its_queue_is_full_is_canceled() {
     let mut test = TestHub::with(Limits { queue_messages: 4, ..Limits::default() });

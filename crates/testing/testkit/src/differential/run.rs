@@ -13,8 +13,8 @@ use tokio::task::JoinSet;
 
 use super::compare::{Tolerance, normalise_reply};
 use super::generate::{Generator, Known, TxnRanges};
-use super::users::{Caller, Rules, Step, Users, token};
-use crate::api::{Api, Refusal, Request, Response};
+use super::users::{Caller, ROOT, Rules, Step, Users, token};
+use crate::api::{Api, AuthRequest, Refusal, Request, Response};
 use crate::cluster::Kind;
 use crate::member::{Member, Options};
 use crate::state::State;
@@ -306,37 +306,14 @@ async fn drive(
     events: mpsc::Sender<Event>,
 ) -> Result<()> {
     let api = Api::connect(url).await?;
-    let mut watch =
-        side.as_root(&api).await?.watch_all(side.seen_events + 1).await.map_err(|refusal| {
-            anyhow::anyhow!("watch from {}: {refusal:?}", side.seen_events + 1)
-        })?;
-    let (last_revision, mut until) = tokio::sync::watch::channel(i64::MAX);
-    // The task ends when this function returns for any reason. Otherwise the comparison would wait for the last event.
-    let mut watching = JoinSet::new();
-    watching.spawn(async move {
-        let mut seen = 0;
-        loop {
-            let message = tokio::select! {
-                message = watch.next() => message,
-                // After the last write, `until` has the revision up to which to read. It is compared below with what was read.
-                _ = until.changed() => Ok(Some(pb::WatchResponse::default())),
-            };
-            let message = message.map_err(|refusal| anyhow::anyhow!("watch: {refusal:?}"))?;
-            let message = message.context("the watch stream ended")?;
-            ensure!(!message.canceled, "the watch was cancelled: {message:?}");
-            for event in message.events {
-                seen = event.kv.as_ref().map_or(seen, |kv| kv.mod_revision);
-                if events.send(event).await.is_err() {
-                    return Ok(());
-                }
-            }
-            if seen >= *until.borrow() {
-                return Ok(());
-            }
-        }
-    });
+    let mut observer = Some(Observer::start(&api, side, events.clone()).await?);
     while side.sent < target {
         let burst = side.next();
+        if burst.iter().any(|step| may_end_login(&step.request))
+            && let Some(observer) = observer.take()
+        {
+            observer.finish(side).await?;
+        }
         if burst.iter().any(|step| matches!(step.request, Request::HashKv(_))) {
             // If no key is left at the requested revision, the hash covers the rows that a compaction has not removed
             // yet, also in real etcd. So wait for running compactions: a physical compaction at an old revision is
@@ -368,18 +345,80 @@ async fn drive(
                 return Ok(());
             }
         }
+        if observer.is_none() {
+            observer = Some(Observer::start(&api, side, events.clone()).await?);
+        }
     }
-    // Every revision has an event, so the last event is the one of the last revision.
-    let wanted = if side.known.revision > side.seen_events { side.known.revision } else { 0 };
-    side.seen_events = side.known.revision;
-    let _ = last_revision.send(wanted);
-    tokio::time::timeout(EVENTS_TIMEOUT, watching.join_next())
-        .await
-        .with_context(|| {
-            format!("the watch did not reach revision {wanted} in {EVENTS_TIMEOUT:?}")
-        })?
-        .context("the watch is being waited for twice")?
-        .context("join the watch")?
+    match observer {
+        Some(observer) => observer.finish(side).await,
+        None => Ok(()),
+    }
+}
+
+/// Returns true if this request can end the login of root's watch. retcd then ends that watch, and etcd does not.
+fn may_end_login(request: &Request) -> bool {
+    match request {
+        Request::Auth(AuthRequest::AuthEnable(_)) => true,
+        Request::Auth(AuthRequest::UserChangePassword(change)) => change.name == ROOT,
+        _ => false,
+    }
+}
+
+/// A watch of all keys as root, whose task passes the events on.
+struct Observer {
+    task: JoinSet<Result<()>>,
+    last_revision: tokio::sync::watch::Sender<i64>,
+}
+
+impl Observer {
+    /// Begins after the last event that an earlier observer has seen.
+    async fn start(api: &Api, side: &Side, events: mpsc::Sender<Event>) -> Result<Self> {
+        let mut watch =
+            side.as_root(api).await?.watch_all(side.seen_events + 1).await.map_err(|refusal| {
+                anyhow::anyhow!("watch from {}: {refusal:?}", side.seen_events + 1)
+            })?;
+        let (last_revision, mut until) = tokio::sync::watch::channel(i64::MAX);
+        // The task ends when the driver returns for any reason. Otherwise the comparison would wait for the last event.
+        let mut task = JoinSet::new();
+        task.spawn(async move {
+            let mut seen = 0;
+            loop {
+                let message = tokio::select! {
+                    message = watch.next() => message,
+                    // After the last write, `until` has the revision up to which to read. It is compared below with what was read.
+                    _ = until.changed() => Ok(Some(pb::WatchResponse::default())),
+                };
+                let message = message.map_err(|refusal| anyhow::anyhow!("watch: {refusal:?}"))?;
+                let message = message.context("the watch stream ended")?;
+                ensure!(!message.canceled, "the watch was cancelled: {message:?}");
+                for event in message.events {
+                    seen = event.kv.as_ref().map_or(seen, |kv| kv.mod_revision);
+                    if events.send(event).await.is_err() {
+                        return Ok(());
+                    }
+                }
+                if seen >= *until.borrow() {
+                    return Ok(());
+                }
+            }
+        });
+        Ok(Self { task, last_revision })
+    }
+
+    /// Waits for the events of all writes so far.
+    async fn finish(mut self, side: &mut Side) -> Result<()> {
+        // Every revision has an event, so the last event is the one of the last revision.
+        let wanted = if side.known.revision > side.seen_events { side.known.revision } else { 0 };
+        side.seen_events = side.known.revision;
+        let _ = self.last_revision.send(wanted);
+        tokio::time::timeout(EVENTS_TIMEOUT, self.task.join_next())
+            .await
+            .with_context(|| {
+                format!("the watch did not reach revision {wanted} in {EVENTS_TIMEOUT:?}")
+            })?
+            .context("the watch is being waited for twice")?
+            .context("join the watch")?
+    }
 }
 
 impl Side {

@@ -573,7 +573,7 @@ async fn watches_get_their_own_events_through_the_proxy_of_etcd_and_after_auth_e
     let site = Site::start(&programs::ours().unwrap().etcd, 1).await;
     site.connect().await.0.auth_disable(Default::default()).await.unwrap();
     let client = site.connect().await.0;
-    let _anonymous = client.execute(WatchKeys::new("key")).await.unwrap();
+    let mut anonymous = client.execute(WatchKeys::new("key")).await.unwrap();
     if let Some(real) = programs::real_or_skip() {
         let address = testenv::reserve_address().unwrap().to_string();
         let arguments = [
@@ -605,4 +605,7 @@ async fn watches_get_their_own_events_through_the_proxy_of_etcd_and_after_auth_e
     client.auth_enable(Default::default()).await.unwrap();
     client.get("key").await.unwrap();
     client.execute(WatchKeys::new("key")).await.unwrap();
+    // The member has ended the first stream, and the client resumes its watch as root.
+    client.put("key", "resumed").await.unwrap();
+    while timeout(TIMEOUT, anonymous.next()).await.unwrap().unwrap().unwrap().events.is_empty() {}
 }

@@ -2,11 +2,13 @@
 
 use http_body_util::BodyExt as _;
 use prost::Message as _;
+use proto::authpb::Permission;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb::{
-    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleRevokePermissionRequest,
-    AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserRevokeRoleRequest,
-    CompactionRequest, PutRequest, WatchResponse,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest,
+    AuthRoleRevokePermissionRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
+    AuthUserRevokeRoleRequest, AuthenticateRequest, CompactionRequest, PutRequest,
+    WatchCancelRequest, WatchResponse,
 };
 use rpc::etcdserverpb::auth_client::AuthClient;
 use rpc::etcdserverpb::kv_client::KvClient;
@@ -55,6 +57,12 @@ impl Server {
 
     fn auth(&self) -> AuthClient<CallRouter> {
         AuthClient::new(self.routes.clone())
+    }
+
+    async fn change_password(&self, name: &str) {
+        let (name, password) = (name.to_owned(), "new".to_owned());
+        let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+        self.auth().user_change_password(by(&self.root, change)).await.unwrap();
     }
 
     /// Removes a permission of the role that `guard` gave to the user.
@@ -138,15 +146,12 @@ async fn watch_stream_with_permitted_watches_left_can_be_resumed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watch_goes_on_while_its_user_keeps_the_permission() {
-    let server = Server::start().await;
+    let mut server = Server::start().await;
     let mut stream = server.watch(&["b"]).await;
     let mut auth = server.auth();
-    let password = AuthUserChangePasswordRequest {
-        name: "u1".to_owned(),
-        password: "new".to_owned(),
-        ..AuthUserChangePasswordRequest::default()
-    };
-    auth.user_change_password(by(&server.root, password)).await.unwrap();
+    server.change_password("root").await;
+    let login = AuthenticateRequest { name: "root".to_owned(), password: "new".to_owned() };
+    server.root = auth.authenticate(login).await.unwrap().into_inner().token;
     auth.role_add(by(&server.root, AuthRoleAddRequest { name: "r2".to_owned() })).await.unwrap();
     server.revoke("x", "").await;
     server.put("b").await;
@@ -154,17 +159,74 @@ async fn watch_goes_on_while_its_user_keeps_the_permission() {
     server.member.stop().await;
 }
 
-/// As in etcd: such a watch belongs to no user.
 #[tokio::test(flavor = "multi_thread")]
-async fn watch_from_before_auth_enable_goes_on() {
+async fn watch_ends_when_its_user_gets_a_new_password() {
+    let server = Server::start().await;
+    let mut stream = server.watch(&["b"]).await;
+    server.change_password("u1").await;
+    server.put("b").await;
+    let end = next(&mut stream).await.unwrap_err();
+    assert_eq!((end.code(), end.message()), (Code::Unavailable, LOGIN_ENDED));
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_outlasts_a_revocation_that_is_undone_at_once() {
+    let server = Server::start().await;
+    let mut stream = server.watch(&["b"]).await;
+    server.revoke("a", "c").await;
+    let early = tokio::time::timeout(Duration::from_millis(20), stream.message()).await;
+    assert!(early.is_err(), "{early:?}");
+    let perm = Permission { perm_type: Type::Read.into(), key: "a".into(), range_end: "c".into() };
+    let grant = AuthRoleGrantPermissionRequest { name: "r1".to_owned(), perm: Some(perm) };
+    server.auth().role_grant_permission(by(&server.root, grant)).await.unwrap();
+    server.put("b").await;
+    assert_eq!(next(&mut stream).await.unwrap().events.len(), 1);
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelling_a_refused_watch_does_not_release_its_events() {
+    let server = Server::start().await;
+    let (sender, requests) = tokio::sync::mpsc::channel(2);
+    let send = |request| sender.try_send(WatchRequest { request_union: Some(request) }).unwrap();
+    send(RequestUnion::CreateRequest(WatchCreateRequest { key: "b".into(), ..Default::default() }));
+    let requests = by(&server.user, tokio_stream::wrappers::ReceiverStream::new(requests));
+    let mut client = WatchClient::new(server.routes.clone());
+    let mut stream = client.watch(requests).await.unwrap().into_inner();
+    let watch_id = next(&mut stream).await.unwrap().watch_id;
+    server.revoke("a", "c").await;
+    server.put("b").await;
+    send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }));
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    assert_eq!(next(&mut stream).await.unwrap_err().code(), Code::PermissionDenied);
+    server.member.stop().await;
+}
+
+/// Kubernetes has a certificate, and no password.
+#[tokio::test(flavor = "multi_thread")]
+async fn watch_from_before_auth_enable_goes_on_only_with_the_certificate_of_a_user() {
     let dir = tempfile::tempdir().unwrap();
-    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
-    let mut stream = open_watch(&routes, "", &["b"]).await;
-    assert!(next(&mut stream).await.unwrap().created);
-    let [root, _] = unconnected::guard(&routes, &[]).await;
+    let mut config = unconnected::config(dir.path());
+    config.client_tls.client_cert_auth = true;
+    let (member, routes) = unconnected::start(config).await;
+    let mut anonymous = open_watch(&routes, "", &["b"]).await;
+    let create = WatchCreateRequest { key: "b".into(), ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut request = tonic::Request::new(tokio_stream::once(create));
+    let common_name = Some("u1".into());
+    let connection = crate::access::ConnectionInfo { common_name, ..Default::default() };
+    request.extensions_mut().insert(connection);
+    let mut certified = WatchClient::new(routes.clone()).watch(request).await.unwrap().into_inner();
+    for stream in [&mut anonymous, &mut certified] {
+        assert!(next(stream).await.unwrap().created);
+    }
+    let [root, _] = unconnected::guard(&routes, &[(Type::Read, "b", "")]).await;
     let put = PutRequest { key: "b".into(), ..PutRequest::default() };
     KvClient::new(routes).put(by(&root, put)).await.unwrap();
-    assert_eq!(next(&mut stream).await.unwrap().events.len(), 1);
+    let end = next(&mut anonymous).await.unwrap_err();
+    assert_eq!((end.code(), end.message()), (Code::Unavailable, LOGIN_ENDED));
+    assert_eq!(next(&mut certified).await.unwrap().events.len(), 1);
     member.stop().await;
 }
 

@@ -6,7 +6,7 @@
 //! Upstream: `server/etcdserver/api/v2auth`, `v2http/client_auth.go` (3.5.36).
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use auth::Login;
 use axum::extract::Request;
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::{header_text, is_read};
 use super::{Api, Code, Failure, records};
 use crate::access::{ConnectionInfo, basic_auth};
+use crate::state::Server;
 use crate::state::v2::record::Directory::{self, Roles, Users};
 use crate::state::v2::record::Record;
 
@@ -136,6 +137,8 @@ pub(super) struct Requester {
     authorization: String,
     /// The common name of the client's certificate.
     common_name: Option<Arc<str>>,
+    /// The hash that the password has matched. A watch is checked before each event, and bcrypt is slow.
+    matched_hash: OnceLock<String>,
 }
 
 impl Requester {
@@ -145,12 +148,13 @@ impl Requester {
             method: request.method().clone(),
             authorization: header_text(request.headers(), header::AUTHORIZATION).to_owned(),
             common_name: info.and_then(|info| info.common_name.clone()),
+            matched_hash: OnceLock::new(),
         }
     }
 
     /// Returns the user if there is a password or a certificate, and it is right.
     async fn user(&self, api: Api<'_>) -> Option<User> {
-        self.verify(api).await.inspect(|found| {
+        self.verify(api.server).await.inspect(|found| {
             api.audited.user.get_or_init(|| found.user.clone());
         })
     }
@@ -160,27 +164,52 @@ impl Requester {
         api.audited.user.get().map(String::as_str).or(self.common_name.as_deref())
     }
 
-    async fn verify(&self, api: Api<'_>) -> Option<User> {
+    async fn verify(&self, server: &Server) -> Option<User> {
+        let user_named = |name: &str| peek::<User>(server, Users, name).map(with_root_role);
         if self.authorization.is_empty() {
-            let name = self.common_name.as_ref()?;
-            return if api.server.config.client_tls.client_cert_auth {
-                user(api, name, false).await.ok()
-            } else {
-                None
-            };
+            let name = self.common_name.as_deref()?;
+            return if server.config.client_tls.client_cert_auth { user_named(name) } else { None };
         }
         let Some((name, password)) = basic_auth(&self.authorization) else {
             tracing::warn!("malformed basic auth encoding");
             return None;
         };
-        let user = user(api, &name, false).await.ok()?;
+        let user = user_named(&name)?;
+        if let Some(matched) = self.matched_hash.get() {
+            return (*matched == user.password).then_some(user);
+        }
         let login = Login { hash: user.password.clone().into(), revision: 0 };
-        if api.server.access.passwords.verify(password, &login).await {
+        if server.access.passwords.verify(password, &login).await {
+            self.matched_hash.get_or_init(|| user.password.clone());
             return Some(user);
         }
         tracing::warn!(user_name = name, "incorrect password");
         None
     }
+
+    /// Whether the request may read or write a key while authentication is enabled. `user` is the result of [`Self::verify`].
+    fn allows(&self, server: &Server, user: Option<User>, key: &str, is_recursive: bool) -> bool {
+        let role_allows = |name: &str, is_recursive: bool| {
+            name == ROOT
+                || peek::<Role>(server, Roles, name)
+                    .is_some_and(|role| role.allows(key, is_read(&self.method), is_recursive))
+        };
+        let Some(user) = user else {
+            // etcd does not ask whether the request is recursive here.
+            return self.authorization.is_empty() && role_allows(GUEST, false);
+        };
+        if user.roles.iter().flatten().any(|name| role_allows(name, is_recursive)) {
+            return true;
+        }
+        tracing::warn!(user_name = user.user, key, "invalid access for user on key");
+        false
+    }
+}
+
+/// Reads a user or a role from this member's state. One that cannot be read permits nothing, like one that does not exist.
+fn peek<T: DeserializeOwned>(server: &Server, directory: Directory, name: &str) -> Option<T> {
+    let value = records::peek(server, &Record::named(directory, name)?).ok()??;
+    serde_json::from_str(&value).ok()
 }
 
 /// Whether a client may read or write a key.
@@ -193,19 +222,35 @@ pub(super) async fn has_key_access(
     if !is_enabled(api).await? {
         return Ok(true);
     }
-    let is_read = is_read(&requester.method);
-    let Some(user) = requester.user(api).await else {
-        // etcd does not ask whether the request is recursive here.
-        return Ok(requester.authorization.is_empty()
-            && role(api, GUEST, false).await.is_ok_and(|guest| guest.allows(key, is_read, false)));
-    };
-    for name in user.roles.iter().flatten() {
-        if role(api, name, false).await.is_ok_and(|role| role.allows(key, is_read, is_recursive)) {
-            return Ok(true);
+    let user = requester.user(api).await;
+    Ok(requester.allows(api.server, user, key, is_recursive))
+}
+
+/// The client of an open watch, and its key.
+#[derive(Debug)]
+pub(super) struct Watcher {
+    pub(super) server: Arc<Server>,
+    pub(super) requester: Requester,
+    pub(super) key: String,
+    pub(super) is_recursive: bool,
+}
+
+impl Watcher {
+    /// Whether the client could begin the same watch now.
+    pub(super) async fn is_allowed(&self) -> bool {
+        let is_enabled = match records::peek(&self.server, &Record::enabled()) {
+            Ok(switch) => switch.is_some_and(|value| value == "true"),
+            Err(failure) => {
+                tracing::warn!(error = ?failure, "ending a v2 watch whose permission cannot be read");
+                return false;
+            }
+        };
+        if !is_enabled {
+            return true;
         }
+        let user = self.requester.verify(&self.server).await;
+        self.requester.allows(&self.server, user, &self.key, self.is_recursive)
     }
-    tracing::warn!(user_name = user.user, key, "invalid access for user on key");
-    Ok(false)
 }
 
 /// Refuses a client that may not change members, users and roles.

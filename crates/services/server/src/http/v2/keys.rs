@@ -1,11 +1,13 @@
 //! `/v2/keys`: reads, writes and watches of keys.
 
+use std::sync::Arc;
+
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::Response;
 use v2store::{Action, DEPTH_MAX, Event, KEYS};
 
-use super::auth::{Requester, has_key_access};
+use super::auth::{Requester, Watcher, has_key_access};
 use super::form::{Form, has_utf8_path};
 use super::{
     Api, Code, Error, Failure, V2Request, json_line, now, refuse_method, store_error, watch,
@@ -75,9 +77,12 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
         return Err(Error::new(Code::Unauthorized, "Insufficient credentials", 0).into());
     }
     if request.wait && !request.quorum {
+        let server = Arc::clone(api.server);
+        let watcher =
+            Watcher { server, requester, key: key.to_owned(), is_recursive: request.recursive };
         return match api.over_v3 {
-            Some(over_v3) => over_v3.watch(api, &request).await,
-            None => watch::begin(api, &request),
+            Some(over_v3) => over_v3.watch(api, &request, watcher).await,
+            None => watch::begin(api, &request, watcher),
         };
     }
     let event = match api.over_v3 {

@@ -38,6 +38,7 @@ use tokio_stream::StreamExt as _;
 use tonic::{Status, Streaming};
 use v2store::{Action, Condition, KEYS, NodeView};
 
+use super::auth::Watcher;
 use super::{Api, Code, Error, Event, Failure, V2Request, json_line, watch};
 use crate::grpc::Services;
 use crate::state::v2::v3_key;
@@ -324,6 +325,7 @@ impl OverV3 {
         &self,
         api: Api<'_>,
         request: &V2Request,
+        watcher: Watcher,
     ) -> Result<Response, Failure> {
         let all = below(&self.prefix);
         let create = WatchCreateRequest {
@@ -354,7 +356,7 @@ impl OverV3 {
             let event = watching.next().await?;
             Some((event, watching))
         });
-        Ok(watch::respond(api, index, events))
+        Ok(watch::respond(api, index, events, watcher))
     }
 
     /// Returns the changes that a message reports, one for each revision.

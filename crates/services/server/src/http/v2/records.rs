@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use v2store::AUTH;
 
 use super::{Api, Code, Error, Failure, V2Request};
+use crate::state::Server;
 use crate::state::v2::record::{Directory, Record};
 use crate::state::v2::users::UsersOverV3;
 
@@ -27,6 +28,14 @@ pub(super) async fn read(
         Err(Failure::Store(error)) if error.code == Code::KeyNotFound => Ok(None),
         Err(failure) => Err(failure),
     }
+}
+
+/// Reads a record from this member's state, for a permission check.
+pub(super) fn peek(server: &Server, record: &Record) -> Result<Option<String>, Failure> {
+    if let Some(users) = UsersOverV3::new(&server.raft, &server.storage) {
+        return Ok(users.get(record)?);
+    }
+    Ok(server.storage.v2.as_deref().and_then(|v2| v2.peek(&record.path())))
 }
 
 /// Reads a record that is as recent as a read of a key would be: keys in the v3 store are always read with a quorum.

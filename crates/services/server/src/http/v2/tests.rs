@@ -155,6 +155,33 @@ async fn v2_watch_waits_and_streams() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn v2_watch_ends_when_a_new_one_would_be_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = start(&dir).await;
+    let watch = async |login: &str| {
+        let mut request = http::Request::get("/v2/keys/a?wait=true&stream=true");
+        if !login.is_empty() {
+            let password = BASE64_STANDARD.encode(login);
+            request = request.header(header::AUTHORIZATION, format!("Basic {password}"));
+        }
+        let response = routes.clone().call(request.body(Body::empty()).unwrap()).await.unwrap();
+        Body::new(response.into_body())
+    };
+    let (mut guest, mut root) = (watch("").await, watch("root:x").await);
+    enable_auth(&routes).await;
+    check(&routes, &[("PUT", "/keys/a", "value=1", "root:x", 201)]).await;
+    assert!(guest.frame().await.is_none());
+    assert!(root.frame().await.is_some());
+    let requests = [
+        ("PUT", "/auth/users/root", r#"{"user":"root","password":"y"}"#, "root:x", 200),
+        ("PUT", "/keys/a", "value=2", "root:y", 200),
+    ];
+    check(&routes, &requests).await;
+    assert!(root.frame().await.is_none());
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn v2_write_wakes_no_watcher_of_other_keys() {
     struct Wakes(AtomicUsize);
     impl Wake for Wakes {

@@ -2,6 +2,8 @@
 //!
 //! The headers are sent at once. Then the response's body waits for the watcher's events and takes them. When the client
 //! leaves, the body is dropped, and the watcher with it.
+//!
+//! The client's permission is checked again before each event. If that fails, the body ends, and the client's next request is refused.
 
 use std::borrow::Borrow;
 use std::collections::VecDeque;
@@ -17,6 +19,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use tokio::sync::Notify;
 use v2store::{Event, KEYS, WatchId, WatchRange};
 
+use super::auth::Watcher;
 use super::{Api, Failure, V2Request};
 use crate::state::v2::V2State;
 
@@ -33,7 +36,11 @@ struct Watching {
 }
 
 /// Begins to watch. Fails if the history no longer has the first event.
-pub(super) fn begin(api: Api<'_>, request: &V2Request) -> Result<Response, Failure> {
+pub(super) fn begin(
+    api: Api<'_>,
+    request: &V2Request,
+    watcher: Watcher,
+) -> Result<Response, Failure> {
     let range = WatchRange {
         is_recursive: request.recursive,
         is_stream: request.stream,
@@ -52,15 +59,21 @@ pub(super) fn begin(api: Api<'_>, request: &V2Request) -> Result<Response, Failu
         let event = watching.next().await?;
         Some((event, watching))
     });
-    Ok(respond(api, index, events))
+    Ok(respond(api, index, events, watcher))
 }
 
 /// Creates the response of a watch: a line of JSON for each event. `index` is that of the store at its begin.
-pub(super) fn respond<E: Borrow<Event>>(
+pub(super) fn respond<E: Borrow<Event> + Send + 'static>(
     api: Api<'_>,
     index: u64,
     events: impl Stream<Item = E> + Send + 'static,
+    watcher: Watcher,
 ) -> Response {
+    let watcher = Arc::new(watcher);
+    let events = events.take_while(move |_| {
+        let watcher = Arc::clone(&watcher);
+        async move { watcher.is_allowed().await }
+    });
     let lines = events.take_until(api.server.health.quarantined.wait_for(true)).map(|event| {
         let line = to_go_json(&event.borrow().below(KEYS)) + "\n";
         Ok::<_, Infallible>(Bytes::from(line))
