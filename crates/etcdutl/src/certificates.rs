@@ -215,13 +215,7 @@ fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
         (Action::Renew, [folder, names @ ..]) => {
             change(folder, |pki| pki.renew(names, &hosts, new_days), "")
         }
-        (Action::Revoke, [folder, name]) => change(
-            folder,
-            |pki| pki.revoke(name),
-            &format!(
-                "Open connections stay open: if {name} is still connected, restart the members and proxies one at a time.\n"
-            ),
-        ),
+        (Action::Revoke, [folder, name]) => change(folder, |pki| pki.revoke(name), ""),
         (Action::RotateCa, [folder, name]) => {
             let step = Step::ALL.into_iter().find(|step| step.name() == name);
             let step =

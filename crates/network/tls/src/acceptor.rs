@@ -13,6 +13,7 @@ use tokio_rustls::LazyConfigAcceptor;
 use crate::files::Files;
 use crate::go_errors::ClientHelloInfo;
 use crate::pair::LoadedPair;
+use crate::recheck::Recheck;
 use crate::rules::Rules;
 use crate::server_name::{HelloFilter, RestoringVerifier, restoring_provider};
 use crate::x509::Purpose;
@@ -103,6 +104,7 @@ impl Acceptor {
         let about =
             || Refused { server_name: hello_info.server_name.clone(), ..Refused::default() };
         self.files.refresh().await;
+        let recheck = Recheck::start(&self.files, None);
         let config = config(&self.files, &self.protocols, hidden_name.is_some())
             .map_err(io::Error::other)?;
         let stream = match begun.into_stream(config).into_fallible().await {
@@ -121,7 +123,7 @@ impl Acceptor {
             let (addresses, names) = origin::hosts(leaf);
             return Err(Refused { addresses, names, ..about() }.because(&error));
         }
-        Ok(Stream::Accepted(Box::new(stream)))
+        Ok(Stream::Accepted(Box::new(stream), recheck))
     }
 }
 

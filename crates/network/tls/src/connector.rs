@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use crate::files::Files;
+use crate::recheck::Recheck;
 use crate::rules::{self, Rules};
 use crate::x509::Purpose;
 use crate::{
@@ -24,6 +25,8 @@ pub struct Connector {
     files: Arc<Files>,
     protocols: Arc<[Vec<u8>]>,
     skips_names: bool,
+    /// Whether open connections are verified again when the files change.
+    rechecks: bool,
 }
 
 impl std::fmt::Debug for Connector {
@@ -59,7 +62,11 @@ impl Connector {
         let skips_names = rules::names_only_clients(settings)?;
         let rules = Rules::for_servers(settings);
         let rules = if skips_names { rules.without_names() } else { rules };
-        Ok(Self { skips_names, ..Self::with_rules(settings, Pem::default(), &[], rules)? })
+        Ok(Self {
+            skips_names,
+            rechecks: true,
+            ..Self::with_rules(settings, Pem::default(), &[], rules)?
+        })
     }
 
     /// Returns true if names are restricted, but cannot be checked in server certificates: members have separate client
@@ -74,7 +81,7 @@ impl Connector {
     #[must_use]
     #[doc(hidden)]
     pub fn has_allowed_name(&self, stream: &Stream) -> bool {
-        let Stream::Dialled(stream) = stream else { return false };
+        let Stream::Dialled(stream, _) = stream else { return false };
         let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         !self.files.settings.skip_server_check
             && leaf.is_some_and(|leaf| {
@@ -93,7 +100,7 @@ impl Connector {
             protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         let files = Arc::new(Files::with_pem(settings, pem, Purpose::Server, rules)?);
         config(&files, &protocols, "")?;
-        Ok(Self { files, protocols, skips_names: false })
+        Ok(Self { files, protocols, skips_names: false, rechecks: false })
     }
 
     /// Reloads the files that have changed, and describes all. Blocks.
@@ -114,13 +121,14 @@ impl Connector {
         // The zone of an IPv6 address is not part of a certificate.
         let name = name.split_once('%').map_or(name, |(address, _)| address);
         self.files.refresh().await;
+        let recheck = if self.rechecks { Recheck::start(&self.files, Some(name)) } else { None };
         let config = config(&self.files, &self.protocols, name).map_err(io::Error::other)?;
         // rustls needs the name only for SNI, and sends none for an address.
         let name = ServerName::try_from(name.to_owned())
             .unwrap_or(IpAddr::from(Ipv4Addr::UNSPECIFIED).into());
         let connecting = TlsConnector::from(config).connect(name, socket.into());
         match timeout(HANDSHAKE_LIMIT, connecting).await {
-            Ok(stream) => Ok(Stream::Dialled(Box::new(stream.map_err(go_errors::as_go)?))),
+            Ok(stream) => Ok(Stream::Dialled(Box::new(stream.map_err(go_errors::as_go)?), recheck)),
             Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timeout")),
         }
     }

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use locks::Mutex;
+use locks::atomic::Published;
 
 use crate::{Error, pem};
 
@@ -30,6 +31,8 @@ pub(crate) struct FileBacked<T> {
     stamps: Mutex<Vec<Stamp>>,
     /// Held only to copy or replace it.
     state: Mutex<State<T>>,
+    /// Raised after each new value, while `stamps` is locked.
+    version: Published,
 }
 
 struct State<T> {
@@ -45,7 +48,13 @@ impl<T> FileBacked<T> {
         load: impl Fn(Option<&T>) -> Result<T, Error> + Send + Sync + 'static,
     ) -> Self {
         let state = Mutex::new(State { value: None, error: None });
-        Self { files, load: Box::new(load), stamps: Mutex::default(), state }
+        Self {
+            files,
+            load: Box::new(load),
+            stamps: Mutex::default(),
+            state,
+            version: Published::new(0),
+        }
     }
 
     /// Returns the last good value.
@@ -74,8 +83,18 @@ impl<T> FileBacked<T> {
             tracing::warn!(error, "failed to reload a TLS file; its previous content stays in use");
         }
         let result = result.or_else(|error| previous.clone().ok_or(error));
-        *self.state.lock() = State { value: result.as_ref().ok().cloned(), error };
+        let value = result.as_ref().ok().cloned();
+        let is_new = value.as_ref().map(Arc::as_ptr) != previous.as_ref().map(Arc::as_ptr);
+        *self.state.lock() = State { value, error };
+        if is_new {
+            self.version.set(self.version.get() + 1);
+        }
         result
+    }
+
+    /// Returns a number that grows after [`FileBacked::current`] has changed.
+    pub(crate) fn version(&self) -> u64 {
+        self.version.get()
     }
 
     /// Returns why the last [`FileBacked::reload`] could not use the current files.

@@ -5,10 +5,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use locks::Mutex;
 use rustls::sign::SingleCertAndKey;
+use tokio::task::JoinHandle;
 
 use crate::file_backed::FileBacked;
 use crate::pair::LoadedPair;
@@ -19,6 +21,9 @@ use crate::{Certificate, Error, Pair, Pem, Settings, Validity, fingerprint, pem}
 
 /// How long a handshake waits for its files. Peers give up on a handshake after five seconds by default.
 const RELOAD_LIMIT: Duration = Duration::from_secs(2);
+
+/// How often the CA file and the CRL are looked at between handshakes, for the open connections.
+const TRUST_INTERVAL: Duration = Duration::from_secs(1);
 
 const WAS_LOADED: &str = "the files were usable when they were first loaded";
 
@@ -70,6 +75,8 @@ pub(crate) struct Files {
     rules: Arc<Rules>,
     /// When the last reload for a handshake began. Locked while one runs, so that a hung mount takes only one thread.
     reloaded_at: Arc<tokio::sync::Mutex<Instant>>,
+    /// The task of [`Files::keep_reloading`]. Locked only to start it.
+    reloading: Mutex<Option<JoinHandle<()>>>,
 }
 
 impl Files {
@@ -129,6 +136,7 @@ impl Files {
             trusted,
             rules: Arc::new(rules),
             reloaded_at: Arc::new(tokio::sync::Mutex::new(Instant::now())),
+            reloading: Mutex::default(),
         };
         files.reload()?;
         Ok(files)
@@ -166,6 +174,20 @@ impl Files {
         if let Err(error) = result.unwrap_or_else(|_| Err("reading the files timed out".to_owned()))
         {
             tracing::warn!(error, "failed to reload a TLS file; its previous content stays in use");
+        }
+    }
+
+    /// Returns a number that grows with each change of the trusted CAs or the CRL; `None` if the other side is not verified.
+    pub(crate) fn trust_version(&self) -> Option<u64> {
+        Some(self.trusted.as_ref()?.version() + self.rules.version())
+    }
+
+    /// Makes sure that a task reloads the CA file and the CRL every [`TRUST_INTERVAL`], for as long as `self` exists.
+    pub(crate) fn keep_reloading(self: &Arc<Self>) {
+        let mut task = self.reloading.lock();
+        // The task also ends with its runtime.
+        if task.as_ref().is_none_or(JoinHandle::is_finished) {
+            *task = Some(tokio::spawn(reload_trust(Arc::downgrade(self))));
         }
     }
 
@@ -246,6 +268,24 @@ impl Files {
     }
 }
 
+/// A mount that hangs stops this task and one blocking thread.
+async fn reload_trust(files: Weak<Files>) {
+    loop {
+        tokio::time::sleep(TRUST_INTERVAL).await;
+        let Some(files) = files.upgrade() else { return };
+        let reload = move || {
+            files.rules.reload();
+            if let Some(trusted) = &files.trusted {
+                trusted.reload().expect(WAS_LOADED);
+            }
+        };
+        if let Err(error) = tokio::task::spawn_blocking(reload).await {
+            tracing::debug!(%error, "stopped reloading TLS files");
+            return;
+        }
+    }
+}
+
 /// See [`FileStatus::trust`].
 pub(crate) fn summary(what: &str, items: BTreeSet<impl AsRef<[u8]>>) -> Option<String> {
     (!items.is_empty()).then(|| format!("{} {what} (hash {})", items.len(), fingerprint(&items)))
@@ -272,7 +312,7 @@ mod tests {
     #[tokio::test]
     async fn handshakes_use_the_last_content_while_a_reload_hangs() {
         let (end, ended) = std::sync::mpsc::channel::<()>();
-        let ended = locks::Mutex::new(ended);
+        let ended = Mutex::new(ended);
         let file = tempfile::NamedTempFile::new().unwrap();
         let trusted = FileBacked::new(vec![file.path().to_owned()], move |previous| {
             if previous.is_some() {
@@ -287,6 +327,7 @@ mod tests {
             trusted: Some(trusted),
             rules: Arc::default(),
             reloaded_at: Arc::new(tokio::sync::Mutex::new(Instant::now())),
+            reloading: Mutex::default(),
         });
         let is_first = || Arc::ptr_eq(files.verifier(None).trusted.as_ref().unwrap(), &first);
         std::fs::write(&file, "changed").unwrap();

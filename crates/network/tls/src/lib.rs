@@ -9,6 +9,7 @@
 //!
 //! - The certificate, its key, the trusted CA file and the revocation list (CRL) are reloaded when their files change, so rotating
 //!   them needs no restart. While a file is unusable, its last good content stays in use (`files`). etcd reads the CA file once.
+//! - An accepted connection, or one to another member, fails once those files refuse its certificate (`recheck`). etcd keeps it open.
 //! - A trusted CA file can also contain certificates in OpenSSL's own form, with trust settings (`pem`).
 //! - Chains and host names are verified by Go's rules (`x509`).
 //! - A listener accepts every server name (`server_name`).
@@ -43,6 +44,7 @@ mod pair;
 pub mod pem;
 #[cfg(unix)]
 mod reader;
+mod recheck;
 mod refused;
 mod rules;
 mod server_name;

@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 
 use rustls::ClientConnection;
 
+use crate::recheck::Recheck;
 use crate::{Socket, Stream, go_errors};
 
 /// A connection whose reads never block. They fail with [`io::ErrorKind::WouldBlock`] instead.
@@ -14,6 +15,7 @@ use crate::{Socket, Stream, go_errors};
 pub struct Reader {
     socket: PolledSocket,
     tls: Option<ClientConnection>,
+    recheck: Option<Box<Recheck>>,
 }
 
 impl Reader {
@@ -22,19 +24,23 @@ impl Reader {
     /// # Errors
     /// The connection was accepted with TLS, or the runtime cannot release the socket.
     pub fn new(stream: Stream) -> io::Result<Self> {
-        let (socket, tls) = match stream {
-            Stream::Plain(socket) => (socket, None),
-            Stream::Dialled(stream) => {
+        let (socket, tls, recheck) = match stream {
+            Stream::Plain(socket) => (socket, None, None),
+            Stream::Dialled(stream, recheck) => {
                 let (socket, tls) = stream.into_inner();
-                (socket, Some(tls))
+                (socket, Some(tls), recheck)
             }
-            Stream::Accepted(_) => return Err(io::ErrorKind::Unsupported.into()),
+            Stream::Accepted(..) => return Err(io::ErrorKind::Unsupported.into()),
         };
         let inner: Box<dyn StdSocket> = match socket {
             Socket::Tcp(socket) => Box::new(socket.into_std()?),
             Socket::Unix(socket) => Box::new(socket.into_std()?),
         };
-        Ok(Self { socket: PolledSocket { inner, is_drained: false, is_closed: false }, tls })
+        Ok(Self {
+            socket: PolledSocket { inner, is_drained: false, is_closed: false },
+            tls,
+            recheck,
+        })
     }
 
     /// Call this for each epoll event. `is_closed`: the event reports a hang-up or an error.
@@ -47,6 +53,9 @@ impl Reader {
 impl Read for Reader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return self.socket.read(buffer) };
+        if let Some(recheck) = &mut self.recheck {
+            recheck.check(tls)?;
+        }
         loop {
             match tls.reader().read(buffer) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

@@ -72,6 +72,11 @@ impl Rules {
         }
     }
 
+    /// Returns a number that grows with each new CRL.
+    pub(crate) fn version(&self) -> u64 {
+        self.revoked.as_ref().map_or(0, FileBacked::version)
+    }
+
     pub(crate) fn crl_status(&self) -> Option<FileStatus> {
         let file = self.revoked.as_ref()?;
         let in_use = file

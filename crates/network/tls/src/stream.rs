@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::recheck::Recheck;
 use crate::server_name::HelloFilter;
 use crate::subject::common_name_of;
 use crate::{Socket, go_errors};
@@ -17,9 +18,9 @@ pub enum Stream {
     /// Without TLS.
     Plain(Socket),
     /// Accepted with TLS.
-    Accepted(Box<tokio_rustls::server::TlsStream<HelloFilter>>),
+    Accepted(Box<tokio_rustls::server::TlsStream<HelloFilter>>, Option<Box<Recheck>>),
     /// Dialled with TLS.
-    Dialled(Box<tokio_rustls::client::TlsStream<Socket>>),
+    Dialled(Box<tokio_rustls::client::TlsStream<Socket>>, Option<Box<Recheck>>),
 }
 
 impl Stream {
@@ -28,8 +29,8 @@ impl Stream {
     pub fn socket(&self) -> &Socket {
         match self {
             Self::Plain(socket) => socket,
-            Self::Accepted(stream) => &stream.get_ref().0.socket,
-            Self::Dialled(stream) => stream.get_ref().0,
+            Self::Accepted(stream, _) => &stream.get_ref().0.socket,
+            Self::Dialled(stream, _) => stream.get_ref().0,
         }
     }
 
@@ -37,7 +38,7 @@ impl Stream {
     /// certificate, and for dialled connections.
     #[must_use]
     pub fn common_name(&self) -> Option<String> {
-        let Self::Accepted(stream) = self else { return None };
+        let Self::Accepted(stream, _) = self else { return None };
         let leaf = stream.get_ref().1.peer_certificates()?.first()?;
         let (_, certificate) = x509_parser::parse_x509_certificate(leaf).ok()?;
         Some(common_name_of(&certificate))
@@ -60,6 +61,15 @@ impl Stream {
     pub fn local_address(&self) -> Option<SocketAddr> {
         self.socket().local_address()
     }
+
+    /// Fails if the other side's certificate is no longer accepted.
+    fn recheck(&mut self) -> io::Result<()> {
+        match self {
+            Self::Accepted(stream, Some(recheck)) => recheck.check(stream.get_ref().1),
+            Self::Dialled(stream, Some(recheck)) => recheck.check(stream.get_ref().1),
+            Self::Plain(_) | Self::Accepted(_, None) | Self::Dialled(_, None) => Ok(()),
+        }
+    }
 }
 
 /// Calls a method of the inner stream.
@@ -67,18 +77,19 @@ macro_rules! inner {
     ($self:expr, $stream:ident => $call:expr) => {
         match $self.get_mut() {
             Stream::Plain($stream) => $call,
-            Stream::Accepted($stream) => $call,
-            Stream::Dialled($stream) => $call,
+            Stream::Accepted($stream, _) => $call,
+            Stream::Dialled($stream, _) => $call,
         }
     };
 }
 
 impl AsyncRead for Stream {
     fn poll_read(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.recheck()?;
         // With TLS 1.3 a client learns here, not in the handshake, that its certificate was rejected.
         let read = inner!(self, stream => Pin::new(stream).poll_read(context, buffer));
         read.map_err(go_errors::as_go)
@@ -87,26 +98,28 @@ impl AsyncRead for Stream {
 
 impl AsyncWrite for Stream {
     fn poll_write(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.recheck()?;
         inner!(self, stream => Pin::new(stream).poll_write(context, bytes))
     }
 
     fn poll_write_vectored(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.recheck()?;
         inner!(self, stream => Pin::new(stream).poll_write_vectored(context, parts))
     }
 
     fn is_write_vectored(&self) -> bool {
         match self {
             Self::Plain(socket) => socket.is_write_vectored(),
-            Self::Accepted(stream) => stream.is_write_vectored(),
-            Self::Dialled(stream) => stream.is_write_vectored(),
+            Self::Accepted(stream, _) => stream.is_write_vectored(),
+            Self::Dialled(stream, _) => stream.is_write_vectored(),
         }
     }
 

@@ -44,7 +44,7 @@ impl Validity {
     #[must_use]
     #[doc(hidden)]
     pub fn of_server(stream: &Stream) -> Option<Self> {
-        let Stream::Dialled(stream) = stream else { return None };
+        let Stream::Dialled(stream, _) = stream else { return None };
         Self::of(stream.get_ref().1.peer_certificates()?.first()?)
     }
 

@@ -226,6 +226,53 @@ async fn tls_crl_file_is_read_at_each_handshake() {
 }
 
 #[tokio::test]
+async fn open_connection_fails_once_its_certificate_is_revoked_or_its_ca_is_removed() {
+    let _watchdog = testenv::watchdog();
+    let check = async |change: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        let (ours, other) =
+            (Authority::new(folder.path(), "ours"), Authority::new(folder.path(), "other"));
+        let list = folder.path().join("revoked.crl");
+        fs::write(&list, ours.revoke(&[], false)).unwrap();
+        // Their serial numbers are 0x1f and 0x20.
+        let [server, client] = ["server", "client"].map(|name| Settings {
+            pair: Some(ours.sign(name, &["127.0.0.1"])),
+            trusted_ca: ours.ca(),
+            revoked: Some(list.clone()),
+            ..Settings::default()
+        });
+        let acceptor = Acceptor::new(&server, &[]).unwrap();
+        let connector = Connector::for_peers(&client).unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let accepting = async { acceptor.accept(listener.accept().await?.0).await };
+        let (accepted, dialled) = tokio::join!(accepting, connector.connect(socket, "127.0.0.1"));
+        let (mut accepted, mut dialled) = (accepted.unwrap(), dialled.unwrap());
+
+        // The revocation of another certificate changes nothing. `files` reloads at once.
+        fs::write(&list, ours.revoke(&[0x77], false)).unwrap();
+        assert!(!acceptor.files().is_empty() && !connector.files().is_empty());
+        dialled.write_all(b"a").await.unwrap();
+        accepted.write_all(b"b").await.unwrap();
+        assert_eq!(accepted.read_u8().await.unwrap(), b'a');
+
+        match change {
+            "client" => fs::write(&list, ours.revoke(&[0x77, 0x20], false)).unwrap(),
+            "server" => fs::write(&list, ours.revoke(&[0x77, 0x1f], false)).unwrap(),
+            _ => fs::rename(other.ca().unwrap(), ours.ca().unwrap()).unwrap(),
+        }
+        // No handshake follows that would reload the files.
+        let verifying = if change == "server" { &mut dialled } else { &mut accepted };
+        while verifying.write_all(b"c").await.is_ok() {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        }
+        let refused = verifying.read_u8().await.unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionAborted, "{change}: {refused}");
+    };
+    tokio::join!(check("client"), check("server"), check("CA"));
+}
+
+#[tokio::test]
 async fn tls_certificate_is_reloaded_for_the_next_handshake() {
     let _watchdog = testenv::watchdog();
     let folder = tempfile::tempdir().unwrap();
