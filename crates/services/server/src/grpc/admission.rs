@@ -6,6 +6,8 @@
 //!  memory ─► (decoding) ─► quarantine ─► learner ─► client version ─► leader ─► rate limit ─► quota ─► validation ─► permission
 //! ```
 //!
+//! This member may lag behind a change of users or roles. So a call that changes the cluster then passes [`catch_up`].
+//!
 //! The limits on pending proposals are in [`crate::state::RaftNode`], because they also apply to the v2 API and to the member's own
 //! requests. So is the check for a NOSPACE alarm, which follows those of the token and the request's size.
 
@@ -21,10 +23,10 @@ use tonic::Status;
 use super::call::Call;
 use super::keys::KeyUse;
 use super::messages::Request;
-use super::methods::{Learner, Memory, Permission};
+use super::methods::{CatchUp, Learner, Memory, Permission};
 use super::receive::{self, LARGE_BYTES};
 use super::status;
-use crate::access::Identity;
+use crate::access::{Credentials, Identity};
 use crate::observe::log_format;
 use crate::observe::metrics::calls::CLIENT_API_VERSION;
 use crate::observe::traffic::Client;
@@ -82,7 +84,40 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
         check_quota(server, request.cost_bytes())?;
     }
     request.validate(server)?;
-    let (access, credentials) = (&server.access, call.credentials());
+    let only_lists = method.permission == Permission::RootToChange && request.is_read_only();
+    check_permission(call, call.credentials(), only_lists).await?;
+    let waits = match method.catch_up {
+        CatchUp::Never | CatchUp::InHandler => false,
+        CatchUp::WithRoot => !server.access.rights().roles_of(auth::ROOT_USER).is_empty(),
+        CatchUp::Always => !request.is_read_only(),
+    };
+    if waits {
+        // Boxed, so that other requests do not pay for the size of this future.
+        Box::pin(catch_up(call)).await?;
+    }
+    Ok(())
+}
+
+/// Waits until this member has every change of users and roles that was complete when the call arrived, and checks its permission again.
+pub(super) async fn catch_up(call: &Call) -> Result<(), Status> {
+    let raft = &call.server().raft;
+    let caught_up = if call.credentials().may_be_abandoned {
+        raft.catch_up_under_one_leader().await
+    } else {
+        raft.linearizable().await
+    };
+    caught_up.map_err(|refusal| status::of(&refusal))?;
+    check_permission(call, &call.lasting_credentials(), false).await
+}
+
+/// Checks the method's [`Permission`] against this member's users and roles.
+async fn check_permission(
+    call: &Call,
+    credentials: &Credentials,
+    only_lists: bool,
+) -> Result<(), Status> {
+    let (server, method) = (call.server(), call.method());
+    let access = &server.access;
     let allowed = match method.permission {
         Permission::Anyone | Permission::Keys | Permission::OnApply => return Ok(()),
         Permission::User => access.require_identity(credentials).await,
@@ -90,9 +125,7 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
         Permission::Operator => {
             Box::pin(access.require_operator(call.metadata().as_ref(), credentials)).await
         }
-        Permission::RootToChange if request.is_read_only() => {
-            access.require_identity(credentials).await
-        }
+        Permission::RootToChange if only_lists => access.require_identity(credentials).await,
         Permission::Root | Permission::RootRawErrors | Permission::RootToChange => {
             access.require_admin(credentials).await
         }

@@ -8,7 +8,7 @@ use proto::etcdserverpb::{
 use tonic::Status;
 
 use super::call::Call;
-use super::status;
+use super::{admission, status};
 use crate::ops::membership::{self, PeerUrls};
 
 pub(super) async fn member_add(
@@ -16,6 +16,8 @@ pub(super) async fn member_add(
     request: MemberAddRequest,
 ) -> Result<MemberAddResponse, Status> {
     let peer_urls = PeerUrls::parse(&request.peer_urls)?;
+    membership::may_add(call.server(), request.is_learner)?;
+    admission::catch_up(call).await?;
     let (member, members) = membership::add(call.server(), peer_urls, request.is_learner).await?;
     let header = Some(call.server().bare_header());
     Ok(MemberAddResponse { header, member, members })
@@ -25,6 +27,8 @@ pub(super) async fn member_remove(
     call: &Call,
     request: MemberRemoveRequest,
 ) -> Result<MemberRemoveResponse, Status> {
+    membership::may_remove(call.server(), request.id)?;
+    admission::catch_up(call).await?;
     let members = membership::remove(call.server(), request.id).await?;
     Ok(MemberRemoveResponse { header: Some(call.server().bare_header()), members })
 }

@@ -23,6 +23,7 @@ pub(super) struct Method {
     pub(super) kind: Kind,
     pub(super) learner: Learner,
     pub(super) permission: Permission,
+    pub(super) catch_up: CatchUp,
     pub(super) memory: Memory,
     /// Whether the database must have room for the request.
     pub(super) checks_quota: bool,
@@ -55,6 +56,7 @@ impl Method {
             kind: Kind::Unary,
             learner,
             permission,
+            catch_up: CatchUp::Never,
             memory: Memory::Uncounted,
             checks_quota: false,
             exists_in: |_| true,
@@ -127,6 +129,20 @@ pub(super) enum Permission {
     OnApply,
 }
 
+/// Whether a member applies all committed entries before it trusts its permission check. A call that changes the cluster needs that,
+/// unless every member checks the caller's auth revision when it applies the entry. A request that only lists never waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CatchUp {
+    /// The call reads, changes only this member, or writes keys.
+    Never,
+    /// Only if the member knows the user root, without whom authentication cannot be on. For leases, whose calls are frequent, and for
+    /// users and roles, whose entries are refused without a user.
+    WithRoot,
+    Always,
+    /// Always, but the handler calls [`super::admission::catch_up`], after the checks that explain a missing quorum at once.
+    InHandler,
+}
+
 /// The memory of a request that counts against `--memory-limit` while the request is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Memory {
@@ -192,12 +208,12 @@ pub(super) static METHODS: &[Method] = methods! {
         Put                  Unary         Never         Keys           kv::put, memory: Memory::Message, checks_quota: true, is_limited: true;
         Txn                  Unary         ReadOnly      Keys           kv::txn, memory: Memory::Operations, checks_quota: true, is_limited: true;
         DeleteRange          Unary         Never         Keys           kv::delete_range, memory: Memory::Message, is_limited: true;
-        Compact              Unary         Never         Root           kv::compact;
+        Compact              Unary         Never         Root           kv::compact, catch_up: CatchUp::Always;
         RangeStream          ServerStream  WithFlag      Keys           range_stream::start, exists_in: Version::has_range_stream, class: Class::Read, is_limited: true;
     }
     "etcdserverpb.Lease" {
-        LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true, is_limited: true;
-        LeaseRevoke          Unary         Never         User           lease::lease_revoke;
+        LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true, is_limited: true, catch_up: CatchUp::WithRoot;
+        LeaseRevoke          Unary         Never         User           lease::lease_revoke, catch_up: CatchUp::WithRoot;
         LeaseKeepAlive       BidiStream    Never         Keys           lease::lease_keep_alive, class: Class::Routine;
         LeaseTimeToLive      Unary         Never         User           lease::lease_time_to_live, class: Class::Read;
         LeaseLeases          Unary         Never         Keys           lease::lease_leases, class: Class::Read, is_limited: true;
@@ -207,39 +223,39 @@ pub(super) static METHODS: &[Method] = methods! {
     }
     "etcdserverpb.Cluster" {
         MemberList           Unary         Never         User           cluster::member_list, in_quarantine: true, class: Class::Read;
-        MemberAdd            Unary         Never         Root           cluster::member_add;
-        MemberRemove         Unary         Never         Root           cluster::member_remove;
-        MemberUpdate         Unary         Never         Root           cluster::member_update;
-        MemberPromote        Unary         Never         Root           cluster::member_promote;
+        MemberAdd            Unary         Never         Root           cluster::member_add, catch_up: CatchUp::InHandler;
+        MemberRemove         Unary         Never         Root           cluster::member_remove, catch_up: CatchUp::InHandler;
+        MemberUpdate         Unary         Never         Root           cluster::member_update, catch_up: CatchUp::Always;
+        MemberPromote        Unary         Never         Root           cluster::member_promote, catch_up: CatchUp::Always;
     }
     "etcdserverpb.Maintenance" {
         Status               Unary         Always        User           maintenance::status, in_quarantine: true, class: Class::Routine;
-        Alarm                Unary         ReadOnly      RootToChange   maintenance::alarm;
+        Alarm                Unary         ReadOnly      RootToChange   maintenance::alarm, catch_up: CatchUp::Always;
         Defragment           Unary         Never         RootRawErrors  maintenance::defragment;
         Hash                 Unary         Never         RootRawErrors  maintenance::hash, class: Class::Read;
         HashKV               Unary         Always        RootRawErrors  maintenance::hash_kv, class: Class::Read;
         Snapshot             ServerStream  Always        RootRawErrors  maintenance::snapshot;
-        MoveLeader           Unary         Never         Root           maintenance::move_leader;
-        Downgrade            Unary         Never         Root           maintenance::downgrade;
+        MoveLeader           Unary         Never         Root           maintenance::move_leader, catch_up: CatchUp::Always;
+        Downgrade            Unary         Never         Root           maintenance::downgrade, catch_up: CatchUp::Always;
     }
     "etcdserverpb.Auth" {
         Authenticate         Unary         WithFlag      Anyone         auth::authenticate;
-        AuthEnable           Unary         Never         OnApply        auth::auth_enable;
-        AuthDisable          Unary         Never         OnApply        auth::auth_disable;
+        AuthEnable           Unary         Never         OnApply        auth::auth_enable, catch_up: CatchUp::WithRoot;
+        AuthDisable          Unary         Never         OnApply        auth::auth_disable, catch_up: CatchUp::WithRoot;
         AuthStatus           Unary         Never         OnApply        auth::auth_status, class: Class::Read;
-        UserAdd              Unary         Never         OnApply        auth::user_add;
+        UserAdd              Unary         Never         OnApply        auth::user_add, catch_up: CatchUp::WithRoot;
         UserGet              Unary         Never         OnApply        auth::user_get, class: Class::Read;
         UserList             Unary         Never         OnApply        auth::user_list, class: Class::Read;
-        UserDelete           Unary         Never         OnApply        auth::user_delete;
-        UserChangePassword   Unary         Never         OnApply        auth::user_change_password;
-        UserGrantRole        Unary         Never         OnApply        auth::user_grant_role;
-        UserRevokeRole       Unary         Never         OnApply        auth::user_revoke_role;
-        RoleAdd              Unary         Never         OnApply        auth::role_add;
+        UserDelete           Unary         Never         OnApply        auth::user_delete, catch_up: CatchUp::WithRoot;
+        UserChangePassword   Unary         Never         OnApply        auth::user_change_password, catch_up: CatchUp::WithRoot;
+        UserGrantRole        Unary         Never         OnApply        auth::user_grant_role, catch_up: CatchUp::WithRoot;
+        UserRevokeRole       Unary         Never         OnApply        auth::user_revoke_role, catch_up: CatchUp::WithRoot;
+        RoleAdd              Unary         Never         OnApply        auth::role_add, catch_up: CatchUp::WithRoot;
         RoleGet              Unary         Never         OnApply        auth::role_get, class: Class::Read;
         RoleList             Unary         Never         OnApply        auth::role_list, class: Class::Read;
-        RoleDelete           Unary         Never         OnApply        auth::role_delete;
-        RoleGrantPermission  Unary         Never         OnApply        auth::role_grant_permission;
-        RoleRevokePermission Unary         Never         OnApply        auth::role_revoke_permission;
+        RoleDelete           Unary         Never         OnApply        auth::role_delete, catch_up: CatchUp::WithRoot;
+        RoleGrantPermission  Unary         Never         OnApply        auth::role_grant_permission, catch_up: CatchUp::WithRoot;
+        RoleRevokePermission Unary         Never         OnApply        auth::role_revoke_permission, catch_up: CatchUp::WithRoot;
     }
     // The writes of locks and elections are audited as the calls that these services make.
     "v3lockpb.Lock" {

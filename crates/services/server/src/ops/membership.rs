@@ -102,6 +102,17 @@ pub(crate) fn list(server: &Server) -> Vec<Member> {
     server.cluster.get().membership.to_messages()
 }
 
+/// Checks that the cluster, as this member sees it now, can take another member.
+pub(crate) fn may_add(server: &Server, is_learner: bool) -> Result<(), MembershipError> {
+    check_reconfig(server, |view| view.check_add(is_learner))
+}
+
+/// Checks that the cluster, as this member sees it now, can do without a member.
+pub(crate) fn may_remove(server: &Server, id: u64) -> Result<(), MembershipError> {
+    check_voter_remains(&server.cluster.get().membership, id)?;
+    check_reconfig(server, |view| view.check_remove(id))
+}
+
 /// Adds a voter or a learner. Returns the new member, and all members.
 pub(crate) async fn add(
     server: &Arc<Server>,
@@ -116,7 +127,7 @@ pub(crate) async fn add(
     let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
     let context = ConfChangeContext { member, is_promote: false };
     let prepare = || {
-        check_reconfig(server, |view| view.check_add(is_learner))?;
+        may_add(server, is_learner)?;
         Ok(context.encode())
     };
     let members = propose(server, kind, id, prepare).await?;
@@ -125,10 +136,7 @@ pub(crate) async fn add(
 
 /// Removes a member.
 pub(crate) async fn remove(server: &Arc<Server>, id: u64) -> Result<Vec<Member>, MembershipError> {
-    let prepare = || {
-        check_voter_remains(&server.cluster.get().membership, id)?;
-        check_reconfig(server, |view| view.check_remove(id)).map(|()| Vec::new())
-    };
+    let prepare = || may_remove(server, id).map(|()| Vec::new());
     // Only the intact member serves while the others are quarantined, so it gets the request for its own removal.
     if id == server.local.member_id.0 {
         prepare()?;

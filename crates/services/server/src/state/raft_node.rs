@@ -143,6 +143,19 @@ impl RaftNode {
         Ok(confirmed?)
     }
 
+    /// Like [`RaftNode::linearizable`], before an HTTP write without a deadline. Fails if the leader is replaced meanwhile: etcd would have lost
+    /// the write with that leader, and the client may have left unnoticed and written again.
+    pub(crate) async fn catch_up_under_one_leader(&self) -> Result<(), Refusal> {
+        let begun = Instant::now();
+        let term = self.status.term();
+        let had_leader = self.status.leader() != raft::NodeId::NONE;
+        self.linearizable().await?;
+        if had_leader && self.status.term() != term {
+            return Err(self.leader_view().explain_timeout(begun).into());
+        }
+        Ok(())
+    }
+
     /// Brings a request through the log and returns the state machine's answer.
     ///
     /// A request that can provably never be committed is proposed again until its time is up or its [`RepeatLimit`] has passed, so it

@@ -569,6 +569,34 @@ async fn withhold(near: &mut TcpStream, far: &mut TcpStream, value: &[u8], key: 
 }
 
 #[tokio::test]
+async fn member_that_has_missed_auth_enable_lets_no_anonymous_client_change_the_cluster() {
+    let site = Site::start(&programs::ours().unwrap().etcd, 3).await;
+    let connect = async |member: &Member, user: Option<(String, String)>| {
+        let options = client::Options { user, timeout: Some(TIMEOUT), ..Default::default() };
+        Client::connect([member.endpoint()], options).await.unwrap()
+    };
+    let login = || Some(("root".to_owned(), "root".to_owned()));
+    let first = connect(&site.members[0], login()).await;
+    first.auth_disable(Default::default()).await.unwrap();
+    // The member that will lag is a follower.
+    let metrics = get(&site.members[1].endpoint(), "/metrics").1;
+    let follower = if metrics.contains("\netcd_server_is_leader 1") { 2 } else { 1 };
+    let anonymous = connect(&site.members[follower], None).await;
+    anonymous.put("key", "value").await.unwrap();
+
+    site.signal(&[follower], Signal::STOP);
+    first.auth_enable(Default::default()).await.unwrap();
+    let resume = async {
+        sleep(Duration::from_millis(100)).await;
+        site.signal(&[follower], Signal::CONT);
+    };
+    let compaction = anonymous.compact(CompactionRequest { revision: 2, physical: false });
+    let (compacted, granted, ()) = tokio::join!(compaction, anonymous.lease_grant(60, 0), resume);
+    assert_eq!(compacted.unwrap_err().etcd(), Some(EtcdError::UserEmpty));
+    assert_eq!(granted.unwrap_err().etcd(), Some(EtcdError::UserEmpty));
+}
+
+#[tokio::test]
 async fn watches_get_their_own_events_through_the_proxy_of_etcd_and_after_auth_enable() {
     let site = Site::start(&programs::ours().unwrap().etcd, 1).await;
     site.connect().await.0.auth_disable(Default::default()).await.unwrap();

@@ -35,6 +35,17 @@ fn every_rpc_of_the_descriptors_has_one_row_of_its_kind() {
     assert_eq!(rows.len(), METHODS.len(), "a method has two rows");
 }
 
+#[test]
+fn every_method_that_changes_the_cluster_catches_up_unless_apply_checks_its_keys() {
+    let exempt = METHODS.iter().filter(|row| {
+        row.class == Class::Write
+            && row.permission != Permission::Keys
+            && row.catch_up == CatchUp::Never
+    });
+    let names: Vec<_> = exempt.map(Method::name).collect();
+    assert_eq!(names, ["Defragment", "Snapshot", "Authenticate", "Reload", "Backup"]);
+}
+
 fn config(dir: &std::path::Path) -> Config {
     Config { emulated_version: Some(Version::v3(7, 0)), ..unconnected::config(dir) }
 }

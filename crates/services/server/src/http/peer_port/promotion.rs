@@ -51,6 +51,12 @@ pub(super) async fn promote(server: &Server, head: &Parts, id: &str) -> Response
         let text = format!("member {id} not found in cluster");
         return error(StatusCode::NOT_FOUND, &text);
     };
+    // Even a leader may not have applied the last change of users and roles yet.
+    if server.raft.status.is_leader()
+        && let Err(refusal) = server.raft.linearizable().await
+    {
+        return refused(refusal.into());
+    }
     if let Err(refusal) = authorize(server, id, &head.headers).await {
         tracing::warn!(member_id = %ids::MemberId(id), error = %refusal, "failed to promote a member");
         let status = match refusal == auth::Error::PermissionDenied {
@@ -163,7 +169,7 @@ pub(super) async fn is_forwarded(
 mod tests {
     use axum::Router;
     use axum::body::{Body, to_bytes};
-    use proto::etcdserverpb::{MemberAddRequest, MemberPromoteRequest};
+    use proto::etcdserverpb::MemberAddRequest;
     use raft::{NodeId, Role};
     use rpc::etcdserverpb::cluster_client::ClusterClient;
     use tokio::net::TcpListener;
@@ -273,7 +279,7 @@ mod tests {
         config.auth_token = jwt(&dir);
         config.election = Duration::from_secs(3600);
         config.initial_cluster.push(("leader".to_owned(), vec![Url::parse(&url).unwrap()]));
-        let (member, routes) = unconnected::start_without_leader(config);
+        let (member, _) = unconnected::start_without_leader(config);
         let server = unconnected::server(&member);
         let mut changes = server.cluster.changes();
         let known = changes.wait_for(|known| known.membership.members().len() == 2).await;
@@ -302,14 +308,13 @@ mod tests {
             assert_eq!(authorize(server, 7, &HeaderMap::new()).await, Ok(()));
             reply.send((StatusCode::UNAUTHORIZED, "etcdserver: invalid auth token\n")).unwrap();
         };
-        let mut client = ClusterClient::new(routes);
-        let promote = client.member_promote(unconnected::by(&root, MemberPromoteRequest { id: 7 }));
+        let promote = membership::promote(server, 7, Some(&root));
         let both = async { tokio::join!(promote, check).0 };
         let promoted = tokio::select! {
             promoted = tokio::time::timeout(Duration::from_secs(60), both) => promoted.unwrap(),
             () = elect => unreachable!("this is repeated for ever"),
         };
-        assert_eq!(promoted.unwrap_err().code(), tonic::Code::Unauthenticated);
+        assert_eq!(tonic::Status::from(promoted.unwrap_err()).code(), tonic::Code::Unauthenticated);
         assert_eq!(confirms(7).await, 403);
         member.stop().await;
     }

@@ -253,8 +253,27 @@ impl Watcher {
     }
 }
 
+/// Waits until this member has all committed changes of users and roles. No member checks a v2 request when it applies the entry, so a
+/// request that goes through the log needs this before its check.
+async fn catch_up(api: Api<'_>) -> Result<(), Failure> {
+    // With the keys in the v3 store, `is_enabled` waits.
+    if api.over_v3.is_some() {
+        return Ok(());
+    }
+    let caught_up = api.server.raft.catch_up_under_one_leader().await;
+    caught_up.map_err(|refusal| Failure::Raft(crate::grpc::text_of(&refusal)))
+}
+
+/// The same for a request for a key. It does not wait unless this member knows the user root, without whom authentication cannot be on.
+pub(super) async fn catch_up_for_key(api: Api<'_>) -> Result<(), Failure> {
+    if peek::<User>(api.server, Users, ROOT).is_some() { catch_up(api).await } else { Ok(()) }
+}
+
 /// Refuses a client that may not change members, users and roles.
 pub(super) async fn check_root(api: Api<'_>, requester: &Requester) -> Result<(), Failure> {
+    if !is_read(&requester.method) {
+        catch_up(api).await?;
+    }
     if !is_enabled(api).await? {
         return Ok(());
     }

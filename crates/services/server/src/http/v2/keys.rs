@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::Response;
 use v2store::{Action, DEPTH_MAX, Event, KEYS};
 
-use super::auth::{Requester, Watcher, has_key_access};
+use super::auth::{Requester, Watcher, catch_up_for_key, has_key_access};
 use super::form::{Form, has_utf8_path};
 use super::{
     Api, Code, Error, Failure, V2Request, json_line, now, refuse_method, store_error, watch,
@@ -51,6 +51,9 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
     let KeyRequest { request, is_terse } = parse(&method, key, &mut form)?;
     if request.recursive {
         api.audited.details().plain("recursive", true);
+    }
+    if !is_read(&method) || request.quorum {
+        catch_up_for_key(api).await?;
     }
     let is_allowed = has_key_access(api, &requester, key, request.recursive).await?;
     let limits = &api.server.rate_limits;
