@@ -7,6 +7,10 @@
 //!
 //! A revocation removes all entries of a range in any order. It therefore precedes a grant that might leave more than it grants.
 //!
+//! The entries of two calls can interleave: revoke, revoke, grant read, grant write. The range can then be read and written, which neither
+//! call has asked for. No entry can prevent that on a member that runs etcd, so each call looks at the result, and starts over unless
+//! [`is_settled`]. The call with the last grant always sees that result.
+//!
 //! Upstream: `RoleGrantPermission` in `server/auth/store.go` (3.7.5); etcd PR 21845.
 
 use std::collections::BTreeMap;
@@ -58,6 +62,20 @@ pub fn revocation_before(entries: &[Permission], grant: &Permission) -> Revocati
     } else {
         Revocation::Needless
     }
+}
+
+/// Whether a role has the range of `grant`, with the permission of one grant. That may be another grant than this one, which then counts
+/// as the later of the two.
+#[must_use]
+pub fn is_settled(entries: &[Permission], grant: &Permission) -> bool {
+    let has = |kind: Type| {
+        entries.iter().any(|entry| {
+            entry.key == grant.key
+                && entry.range_end == grant.range_end
+                && entry.perm_type == i32::from(kind)
+        })
+    };
+    has(Type::Readwrite) || has(Type::Read) != has(Type::Write)
 }
 
 /// Whether a range has two permissions. Their order does not tell which was granted last.
@@ -118,6 +136,21 @@ mod tests {
             let found =
                 [12, 13].map(|size| revocation_before(&role(&entries, size), &prefix(grant)));
             assert_eq!(found, [small, large], "{entries:?} {grant:?}");
+        }
+    }
+
+    #[test]
+    fn range_is_settled_if_it_has_the_permission_of_one_grant() {
+        for (kinds, expected) in [
+            (vec![], false),
+            (vec![Read], true),
+            (vec![Write, Write], true),
+            (vec![Read, Readwrite], true),
+            (vec![Read, Write], false),
+        ] {
+            let mut entries = vec![entry(Readwrite, "")];
+            entries.extend(kinds.iter().map(|kind| entry(*kind, "b")));
+            assert_eq!(is_settled(&entries, &entry(Read, "b")), expected, "{kinds:?}");
         }
     }
 

@@ -5,7 +5,7 @@
 //! applied, the comparison is repeated.
 
 use auth::Answer;
-use auth::regrant::{Revocation, revocation_before};
+use auth::regrant::{Revocation, is_settled, revocation_before};
 use backend::schema::auth::NAME_BYTES_MAX;
 use futures_util::future::join;
 use machine::Response as Applied;
@@ -32,6 +32,9 @@ use super::status;
 use crate::access::{PasswordError, Passwords, TokenError};
 use crate::ops::peer_status;
 use crate::state::{Proposal, Server};
+
+/// Attempts at a grant that collides with other changes of its range.
+const GRANT_ATTEMPTS_MAX: usize = 10;
 
 /// Proposes a client's request, and returns the header of the response and the state machine's answer.
 async fn propose(call: &Call, op: Op) -> Result<(Option<ResponseHeader>, Answer), Status> {
@@ -216,7 +219,7 @@ async fn needs_revocation(server: &Server, role: &str, grant: &Permission) -> Re
 
 /// Proposes the revocation of a range and its grant at once. So they are normally committed together, also if the client leaves.
 ///
-/// Returns the header of the response, unless they were applied in the wrong order. A change of the leader can cause that.
+/// Returns the header of the response. After a change of the leader, the two may have been applied in the wrong order.
 async fn revoke_and_grant(
     call: &Call,
     role: &str,
@@ -243,27 +246,38 @@ async fn revoke_and_grant(
     {
         return Err(status);
     }
-    let header = server.header(granted?.revision);
-    let is_granted =
-        |entry: &Permission| entry.key == grant.key && entry.range_end == grant.range_end;
-    Ok(server.access.rights().permissions_of(role).iter().any(is_granted).then_some(header))
+    Ok(Some(server.header(granted?.revision)))
 }
 
+/// Gives a range exactly this permission, or that of a grant that runs at the same time: see [`auth::regrant`].
 pub(super) async fn role_grant_permission(
     call: &Call,
     request: AuthRoleGrantPermissionRequest,
 ) -> Result<AuthRoleGrantPermissionResponse, Status> {
-    if let Some(grant) = &request.perm {
-        // etcd stores it, and it grants nothing.
-        permission::Type::try_from(grant.perm_type).map_err(|_| Error::InvalidAuthMgmt)?;
-        if needs_revocation(call.server(), &request.name, grant).await?
-            && let header @ Some(_) = revoke_and_grant(call, &request.name, grant).await?
-        {
+    let Some(grant) = &request.perm else {
+        // Apply refuses it, after its check of the caller.
+        let (header, _) = propose(call, Op::AuthRoleGrantPermission(request)).await?;
+        return Ok(AuthRoleGrantPermissionResponse { header });
+    };
+    // etcd stores an unknown type, and it grants nothing.
+    let kind = permission::Type::try_from(grant.perm_type).map_err(|_| Error::InvalidAuthMgmt)?;
+    let (server, role) = (call.server(), request.name.as_str());
+    let is_done = || is_settled(server.access.rights().permissions_of(role), grant);
+    for _ in 0..GRANT_ATTEMPTS_MAX {
+        let header = if needs_revocation(server, role, grant).await? {
+            revoke_and_grant(call, role, grant).await?
+        } else {
+            propose(call, Op::AuthRoleGrantPermission(request.clone())).await?.0
+        };
+        // If both calls started over at once, they would collide again. So a grant of read goes first.
+        if kind != permission::Type::Read && !is_done() {
+            tokio::time::sleep(server.config.heartbeat).await;
+        }
+        if is_done() {
             return Ok(AuthRoleGrantPermissionResponse { header });
         }
     }
-    let (header, _) = propose(call, Op::AuthRoleGrantPermission(request)).await?;
-    Ok(AuthRoleGrantPermissionResponse { header })
+    Err(Status::aborted("etcdserver: other requests keep changing this permission; grant it again"))
 }
 
 pub(super) async fn role_revoke_permission(

@@ -80,6 +80,29 @@ async fn lower_grant_replaces_the_higher_one_and_doctor_learns_of_old_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn two_lowerings_at_once_leave_one_of_their_permissions() {
+    let (_dir, member, routes) = start(|config| config.heartbeat = Duration::from_millis(20)).await;
+    let grant = async |kind: Type, end: &'static str| {
+        let perm = Permission { perm_type: kind.into(), key: "a".into(), range_end: end.into() };
+        let request = AuthRoleGrantPermissionRequest { name: "app".into(), perm: Some(perm) };
+        AuthClient::new(routes.clone()).role_grant_permission(request).await.unwrap();
+    };
+    let role = AuthRoleAddRequest { name: "app".into() };
+    AuthClient::new(routes.clone()).role_add(role).await.unwrap();
+    grant(Type::Readwrite, "").await;
+    for _ in 0..10 {
+        grant(Type::Readwrite, "b").await;
+        tokio::join!(grant(Type::Read, "b"), grant(Type::Write, "b"));
+        let rights = unconnected::server(&member).access.rights();
+        let prefix = rights.permissions_of("app").iter().filter(|entry| entry.range_end == "b");
+        let mut kinds: Vec<_> = prefix.map(Permission::perm_type).collect();
+        kinds.dedup();
+        assert!(kinds == [Type::Read] || kinds == [Type::Write], "{kinds:?}");
+    }
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn limit_and_pages_come_after_the_sort() {
     let (_dir, member, routes) =
         start(|config| config.emulated_version = Some(machine::Version::v3(7, 0))).await;
