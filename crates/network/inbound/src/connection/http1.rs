@@ -1,12 +1,11 @@
 //! Serves a connection of HTTP/1.1 with hyper, and adds what hyper lacks: it notices clients that leave or stall, and accepts
 //! quotes in a URL (`target`).
 //!
-//! hyper does not read while it waits for a response, so the connection's task reads ahead to see the end of the input. That end can
-//! also mean that the client has only shut down its own side and still waits, as `nc` does. So a call is cancelled when nothing has
-//! been read or written for a short time.
+//! hyper does not read while it waits for a response, so the connection's task reads ahead to see the end of the input. That end means
+//! that the client has left, or that it has only shut down its own side and still waits, as `nc -N` does.
 //!
-//! A call that may write must not go on even that long: its client may have written a newer value elsewhere. After the end of the input,
-//! it is polled again only if the client [still reads](socket::Reader::poll_client).
+//! As in Go, the end of the input cancels a call that may write: its client may have written a newer value elsewhere. The response has
+//! the status [`CLIENT_CLOSED_REQUEST`]. A call that only reads, such as `GET /health`, goes on until it has been silent for a short time.
 
 mod body;
 mod socket;
@@ -20,7 +19,7 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use http::{Request, Response, StatusCode};
+use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::body::Body as _;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -39,8 +38,10 @@ pub(super) use target::escape_of;
 pub(super) const HEAD_LIMIT: Duration = Duration::from_secs(30);
 /// Time that a call may stay silent after the end of the input.
 const HALF_CLOSED_LIMIT: Duration = Duration::from_secs(2);
-/// The same for an endless call. Short, because a lock should not be granted to a client that has left.
+/// The same for an endless call, such as a watch, whose client has most likely left.
 const HALF_CLOSED_ENDLESS_LIMIT: Duration = Duration::from_millis(100);
+/// The status of a cancelled call, as in the JSON gateway.
+const CLIENT_CLOSED_REQUEST: u16 = 499;
 
 /// `begin` has the bytes that were read already.
 pub(super) async fn serve<S, H>(
@@ -69,8 +70,8 @@ where
         let request = request.map(|body| Box::new(Http1Body::new(body, pool, remote)));
         let mut answer = handler.call(request.map(RequestBody::Http1));
         let answer = poll_fn(move |context| {
-            if may_write {
-                ready!(reader.poll_client(context))?;
+            if may_write && reader.has_ended(context)? {
+                return Poll::Ready(cancelled::<H::Body>().map(Reply::Http));
             }
             Pin::new(&mut answer).poll(context).map(io::Result::Ok)
         });
@@ -121,4 +122,13 @@ where
         }
     })
     .await
+}
+
+/// Returns the response to a call that the end of the input has cancelled. It ends the connection.
+fn cancelled<B: Default>() -> io::Result<Response<B>> {
+    let mut response = Response::new(B::default());
+    *response.status_mut() =
+        StatusCode::from_u16(CLIENT_CLOSED_REQUEST).map_err(io::Error::other)?;
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    Ok(response)
 }

@@ -8,8 +8,6 @@ use locks::Mutex;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 
-use super::RepeatLimit;
-
 /// Metadata keys that may hold a token. The first one present counts.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
@@ -47,7 +45,8 @@ pub(crate) struct Credentials {
     given: Option<Arc<Given>>,
     /// Span of the call, if it is traced.
     pub(crate) span: Option<otlp::Parent>,
-    pub(crate) repeat_limit: RepeatLimit,
+    /// Whether the client may have left unnoticed, which is so for an HTTP request without a deadline. Its writes are never repeated.
+    pub(crate) may_be_abandoned: bool,
 }
 
 pub(super) struct Given {
@@ -112,7 +111,7 @@ impl Credentials {
     /// Returns these credentials. If they have no more than a span, the rest is taken from the metadata and the connection.
     pub(crate) fn or_read(&self, metadata: &MetadataMap, extensions: &Extensions) -> Self {
         let given = self.given.clone().or_else(|| Self::of(metadata, extensions).given);
-        Self { given, span: self.span.clone(), repeat_limit: self.repeat_limit }
+        Self { given, span: self.span.clone(), may_be_abandoned: self.may_be_abandoned }
     }
 
     /// Replaces the token with the user for whom it was verified.

@@ -38,7 +38,6 @@ mod identity;
 mod jwt;
 mod operator;
 mod passwords;
-mod repeat_limit;
 mod simple;
 mod tokens;
 
@@ -54,7 +53,6 @@ use tokio::time::Duration;
 pub(crate) use identity::{Authenticated, ConnectionInfo, Credentials, Identity, StreamUser};
 pub(crate) use operator::{basic_auth, basic_login};
 pub(crate) use passwords::{PasswordError, Passwords};
-pub(crate) use repeat_limit::RepeatLimit;
 pub use tokens::TokenOptionsError;
 pub(crate) use tokens::{TokenError, Tokens};
 

@@ -197,7 +197,7 @@ impl Call {
         });
         let mut credentials = Credentials::default();
         credentials.span = span.as_ref().and_then(|span| span.parent_of_steps.clone());
-        credentials.repeat_limit = services.repeat_limit();
+        credentials.may_be_abandoned = services.may_be_abandoned();
         let mut details = Fields::default();
         let mut interest = None;
         if services.is_internal()

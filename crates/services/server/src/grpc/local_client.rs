@@ -84,7 +84,7 @@ impl Caller {
 
     /// Returns whether a write may be repeated for this client.
     pub(super) fn may_repeat(&self) -> bool {
-        !self.client.credentials.repeat_limit.has_passed()
+        !self.client.credentials.may_be_abandoned
     }
 
     pub(super) fn server(&self) -> &Arc<Server> {

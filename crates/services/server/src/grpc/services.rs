@@ -16,7 +16,6 @@ use super::grpc_go_errors;
 use super::large_reads::LargeReads;
 use super::methods::{METHODS, Method};
 use super::quick_reads::QuickReads;
-use crate::access::RepeatLimit;
 use crate::driver::watching::Watching;
 use crate::observe::metrics::calls::{self, CallRecord};
 use crate::state::Server;
@@ -27,7 +26,7 @@ pub(crate) struct Services {
     shared: Arc<Shared>,
     origin: Origin,
     /// Whether the calls come from HTTP requests without a deadline.
-    limits_repeats: bool,
+    may_be_abandoned: bool,
 }
 
 #[derive(Debug)]
@@ -67,7 +66,7 @@ impl Services {
             large_reads: LargeReads::new(&server.memory),
             internal_large_reads: LargeReads::new(&server.memory),
         };
-        Self { shared: Arc::new(shared), origin: Origin::Client, limits_repeats: false }
+        Self { shared: Arc::new(shared), origin: Origin::Client, may_be_abandoned: false }
     }
 
     /// Returns the services that etcd 3.5 has on its peer port, too.
@@ -82,12 +81,12 @@ impl Services {
 
     /// Returns the services for HTTP requests without a deadline.
     pub(crate) fn for_http(&self) -> Self {
-        Self { limits_repeats: true, ..self.clone() }
+        Self { may_be_abandoned: true, ..self.clone() }
     }
 
-    /// Returns the limit of a call that begins now.
-    pub(super) fn repeat_limit(&self) -> RepeatLimit {
-        if self.limits_repeats { RepeatLimit::of_http_request() } else { RepeatLimit::default() }
+    /// Returns whether the client of a call may have left unnoticed.
+    pub(super) const fn may_be_abandoned(&self) -> bool {
+        self.may_be_abandoned
     }
 
     /// Returns the services for calls of the lock and election services.

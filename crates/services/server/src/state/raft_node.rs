@@ -14,7 +14,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::proposal_timeout::LeaderView;
 use super::{LocalMember, Refusal};
-use crate::access::{Access, Credentials, Identity, RepeatLimit};
+use crate::access::{Access, Credentials, Identity};
 use crate::config::Config;
 use crate::observe::metrics::Metrics;
 use crate::observe::traces;
@@ -46,7 +46,8 @@ pub(crate) struct Proposal<'a> {
     identity: Option<Identity>,
     /// See [`Proposal::while_wanted`].
     interest: Option<&'a Weak<()>>,
-    repeat_limit: RepeatLimit,
+    /// Whether another attempt may follow one that was lost. See [`RaftNode::propose`].
+    may_repeat: bool,
 }
 
 /// Who proposes a request. Its entry says so, and permissions are checked accordingly.
@@ -63,13 +64,14 @@ enum Proposer<'a> {
 impl<'a> Proposal<'a> {
     /// A request of a client.
     pub(crate) fn of_client(credentials: &'a Credentials, op: Op) -> Self {
-        let repeat_limit = credentials.repeat_limit;
-        Self { proposer: Proposer::Client(credentials), repeat_limit, ..op.into() }
+        let may_repeat = !credentials.may_be_abandoned;
+        Self { proposer: Proposer::Client(credentials), may_repeat, ..op.into() }
     }
 
-    /// A request of a client of the v2 API, which checks its permissions itself.
+    /// A request of a client of the v2 API, which checks its permissions itself. It has no deadline, so only a read is repeated.
     pub(crate) fn of_v2_client(op: Op) -> Self {
-        Self { repeat_limit: RepeatLimit::of_http_request(), ..op.into() }
+        let is_read = matches!(&op, Op::V2(request) if request.method == "QGET");
+        Self { may_repeat: is_read, ..op.into() }
     }
 
     /// A request that only the leader of `term` may make, such as the revocation of a lease that ran out on its clock.
@@ -99,8 +101,7 @@ impl<'a> Proposal<'a> {
 impl From<Op> for Proposal<'_> {
     /// A request of the member itself, which needs no permission.
     fn from(op: Op) -> Self {
-        let repeat_limit = RepeatLimit::default();
-        Self { op, proposer: Proposer::Member, identity: None, interest: None, repeat_limit }
+        Self { op, proposer: Proposer::Member, identity: None, interest: None, may_repeat: true }
     }
 }
 
@@ -158,8 +159,12 @@ impl RaftNode {
 
     /// Brings a request through the log and returns the state machine's answer.
     ///
-    /// A request that can provably never be committed is proposed again until its time is up or its [`RepeatLimit`] has passed, so it
-    /// cannot take effect twice. Without proof it is not repeated. `docs/dev/replication.md` lists the proofs.
+    /// A request that can provably never be committed is proposed again until its time is up, so it cannot take effect twice. Without
+    /// proof it is not repeated. `docs/dev/replication.md` lists the proofs.
+    ///
+    /// A client that has given up may have written a newer value since, so a repetition also needs evidence that the client still waits:
+    /// a deadline, or a gRPC call, whose cancellation reaches the member through any proxy. An open HTTP connection is no evidence.
+    /// For example, HAProxy keeps it after its own client has left.
     pub(crate) async fn propose(&self, mut proposal: Proposal<'_>) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let answer = async {
@@ -291,7 +296,7 @@ impl RaftNode {
                 break Refusal::Dropped;
             }
             if let Some(term) = last_attempt
-                && proposal.repeat_limit.has_passed()
+                && !proposal.may_repeat
             {
                 // Before the next leader, the client's own retry would fail too.
                 let _ = Box::pin(tokio::time::timeout_at(deadline, self.leader_after(term))).await;

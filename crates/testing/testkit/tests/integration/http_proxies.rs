@@ -1,7 +1,6 @@
 //! HTTP requests whose connection stays open, as a proxy keeps it after its client has left.
 
 use std::thread;
-use std::time::Duration;
 
 use rustix::process::Signal;
 
@@ -42,6 +41,22 @@ fn write_that_a_frozen_leader_has_lost_is_proposed_again_only_within_a_deadline(
     assert_eq!(send(&follower, "GET /v2/keys/a", "", "").0, 404);
 }
 
+/// The next leader is elected within a few heartbeats, but the client's timeout may be even shorter.
+#[test]
+fn write_without_a_deadline_is_not_proposed_again_right_after_the_leader_is_killed() {
+    let site = Site::running(3, &["--election-timeout=4000"]);
+    site.ctl(0, "move-leader --cluster m0").unwrap();
+    wait_for_metric(&site, 0, "\netcd_server_is_leader 1");
+    site.ctl(1, "put ready v").unwrap();
+    site.process(0).signal(Signal::STOP).unwrap();
+    let follower = address(&site, 1);
+    let write = thread::spawn(move || send(&follower, "POST /v3/kv/put", "", r#"{"key": "YQ=="}"#));
+    wait_for_metric(&site, 1, "\netcd_server_proposals_pending 1");
+    site.process(0).signal(Signal::KILL).unwrap();
+    assert_eq!(write.join().unwrap().0, 503);
+    assert_eq!(site.ctl(1, "get a").unwrap(), "");
+}
+
 #[test]
 fn lock_call_that_has_waited_does_not_create_its_key_again_after_an_unlock() {
     let site = Site::running(1, &[]);
@@ -54,8 +69,6 @@ fn lock_call_that_has_waited_does_not_create_its_key_again_after_an_unlock() {
         send(&member, "POST /v3/lock/lock", "", r#"{"name": "bA==", "lease": 7}"#)
     });
     wait_for_metric(&site, 0, "\netcd_debugging_mvcc_watcher_total 2");
-    // Longer than a member takes an HTTP client to wait.
-    thread::sleep(Duration::from_millis(500));
     site.ctl(0, "del l/ --prefix").unwrap();
     let (_, error) = call.join().unwrap();
     assert!(error.contains("session is expired"), "{error}");

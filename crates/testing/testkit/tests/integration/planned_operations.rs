@@ -33,9 +33,6 @@ const TTL_SECONDS: i64 = 600;
 /// With this timeout, a busy machine causes no unplanned election.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A v2 request cannot carry a deadline, so it is repeated only this long. A transfer on a busy machine can take longer.
-const V2_REPEAT_LIMIT: Duration = Duration::from_millis(400);
-
 /// Pause between two rounds of a client, which leaves CPU time for the members.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -252,12 +249,12 @@ impl Client {
         const HEADERS: &str = "Grpc-Metadata-Hasleader: true\r\nGrpc-Timeout: 60S\r\n";
         while self.goes_on().await {
             for (request, body) in REQUESTS {
-                let (address, sent) = (self.address.clone(), Instant::now());
+                let address = self.address.clone();
                 let send = move || http::send(&address, request, HEADERS, body);
                 let (code, response) = tokio::task::spawn_blocking(send).await?;
-                let is_given_up = request.contains("/v2/")
-                    && sent.elapsed() >= V2_REPEAT_LIMIT
-                    && response.contains("request timed out");
+                // A v2 write cannot carry a deadline, so it is not repeated.
+                let is_given_up =
+                    request.starts_with("PUT /v2/") && response.contains("request timed out");
                 ensure!(matches!(code, 200 | 201) || is_given_up, "{request}: {code} {response}");
             }
         }

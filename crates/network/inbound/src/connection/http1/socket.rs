@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use bytes::BytesMut;
 use locks::{Mutex, MutexGuard};
@@ -27,13 +26,6 @@ const AHEAD_MAX: usize = 16 * 1024;
 const AHEAD_READ_BYTES: usize = 512;
 /// Size of hyper's write buffer, which is full while a large response waits for the client.
 const WRITE_BUFFER_BYTES: usize = 408 * 1024;
-/// A client that only shuts down its side does so right after its request. If the input ends later than this, the client has given up.
-/// The time includes the delays of a busy client and a busy server.
-const HALF_CLOSE_DELAY_MAX: Duration = Duration::from_millis(900);
-/// Every response begins with these bytes, so they can be sent before it is known.
-const PROBE: &[u8] = b"HTTP/1.";
-/// Time between two bytes of the [`PROBE`]. Together they cover a round trip of 120 ms.
-const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The side for hyper.
 pub(super) struct Socket<S> {
@@ -58,17 +50,6 @@ struct Shared<S> {
     has_ended: bool,
     /// The last read or write; `None` while a write waits.
     last_active: Option<Instant>,
-    probe: Probe,
-    /// Number of bytes of hyper's next output that the probe has written already.
-    written_ahead: usize,
-}
-
-/// The progress of [`Reader::poll_client`].
-enum Probe {
-    NotBegun,
-    /// The next byte is due when this timer fires.
-    Running(Pin<Box<Sleep>>),
-    Passed,
 }
 
 /// The result of reading ahead.
@@ -122,15 +103,10 @@ impl<S: AsyncRead + Unpin> Reader<S> {
         shared.ahead.extend_from_slice(buffer.filled());
         Poll::Ready(Ok(Ahead::Read))
     }
-}
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Reader<S> {
-    /// Checks that the client still waits for its response. Fails if it has left. Call it only before hyper has that response.
-    ///
-    /// An input that ends right after the request proves nothing. `nc` does that and waits. But a paused server finds the same in its
-    /// socket if the client has given up meanwhile. Only a write tells them apart: a closed socket answers it with a reset, which
-    /// fails the next write. So this writes the [`PROBE`], a byte at a time, and is ready when all have succeeded.
-    pub(super) fn poll_client(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    /// Returns whether the input has ended. After a complete request it reads ahead first, because a member that was paused finds the
+    /// request and the end together.
+    pub(super) fn has_ended(&self, context: &mut Context<'_>) -> io::Result<bool> {
         while self.lock().escaper.is_between_requests() {
             match self.poll_ahead(context)? {
                 // hyper may have to look at the news.
@@ -138,32 +114,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Reader<S> {
                 Poll::Ready(Ahead::Silent(_)) | Poll::Pending => break,
             }
         }
-        let mut shared = self.lock();
-        let Shared { socket, has_ended, last_active, probe, written_ahead, .. } = &mut *shared;
-        // While an earlier response is being written, that write shows whether the client reads.
-        let (true, Some(last_active)) = (*has_ended, last_active) else {
-            return Poll::Ready(Ok(()));
-        };
-        loop {
-            match probe {
-                Probe::Passed => return Poll::Ready(Ok(())),
-                Probe::NotBegun if last_active.elapsed() > HALF_CLOSE_DELAY_MAX => {
-                    return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-                }
-                Probe::NotBegun => {}
-                Probe::Running(timer) => {
-                    ready!(Pin::new(&mut *socket).poll_flush(context))?;
-                    ready!(timer.as_mut().poll(context));
-                }
-            }
-            let byte = &PROBE[*written_ahead..=*written_ahead];
-            *written_ahead += ready!(Pin::new(&mut *socket).poll_write(context, byte))?;
-            *last_active = Instant::now();
-            *probe = match *written_ahead == PROBE.len() {
-                true => Probe::Passed,
-                false => Probe::Running(Box::pin(sleep(PROBE_INTERVAL))),
-            };
-        }
+        Ok(self.lock().has_ended)
     }
 }
 
@@ -184,20 +135,10 @@ impl<S: Unpin> Socket<S> {
             head_timer: None,
             has_ended: false,
             last_active,
-            probe: Probe::NotBegun,
-            written_ahead: 0,
         };
         let shared = Arc::new(Mutex::new(shared));
         let reader = Reader(Arc::clone(&shared));
         (Self { shared: Reader(shared), budget: budget.clone(), remote, blocked: None }, reader)
-    }
-
-    /// Returns how many of hyper's next `length` bytes count as written, because the probe has sent them.
-    fn skip_written_ahead(&self, length: usize) -> usize {
-        let mut shared = self.shared.lock();
-        let skipped = shared.written_ahead.min(length);
-        shared.written_ahead -= skipped;
-        skipped
     }
 
     /// Polls a write or a flush, and checks for a stall while it waits. hyper also flushes when it has written nothing, so only
@@ -272,9 +213,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if let skipped @ 1.. = self.skip_written_ahead(bytes.len()) {
-            return Poll::Ready(Ok(skipped));
-        }
         self.poll_output(context, true, |socket, context| socket.poll_write(context, bytes))
     }
 
@@ -283,9 +221,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Socket<S> {
         context: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if let skipped @ 1.. = self.skip_written_ahead(parts.iter().map(|part| part.len()).sum()) {
-            return Poll::Ready(Ok(skipped));
-        }
         self.poll_output(context, true, |socket, context| {
             socket.poll_write_vectored(context, parts)
         })

@@ -254,6 +254,8 @@ mod tests {
                 http1::serve(server, BytesMut::new(), Echo, &budget, stopping),
                 async {
                     output.write_all(requests.as_bytes()).await.unwrap();
+                    // An earlier end of the input would cancel the writes.
+                    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
                     output.shutdown().await.unwrap();
                 },
                 input.read_to_string(&mut responses),

@@ -384,23 +384,24 @@ async fn waiting_http1_call_is_cancelled_when_its_client_leaves() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn http1_client_that_shuts_down_its_side_gets_the_response() {
+async fn http1_client_that_shuts_down_its_side_can_only_read() {
     let _watchdog = testenv::watchdog();
+    let get = "GET /1 HTTP/1.1\r\n\r\n";
     let post = "POST /1 HTTP/1.1\r\ncontent-length: 2\r\n\r\n{}";
-    for (request, versions) in [
-        ("GET /1 HTTP/1.1\r\n\r\n", &["HTTP/1.1"][..]),
-        (post, &["HTTP/1.1"]),
-        (&post.replace("1.1", "1.0"), &["HTTP/1.0"]),
-        (&post.replace("content", "expect: 100-continue\r\ncontent"), &["HTTP/1.1"; 2]),
-        (&format!("GET /1 HTTP/1.1\r\n\r\n{post}{post}"), &["HTTP/1.1"; 3]),
+    // 505 is the response to a call of this service that has run to its end.
+    for (request, statuses) in [
+        (get, &["505"][..]),
+        (post, &["499"]),
+        (&post.replace("1.1", "1.0"), &["499"]),
+        (&format!("{get}{post}{post}"), &["505", "499"]),
     ] {
         let mut test = Test::http1(request).await;
         test.served.client.shutdown().await.unwrap();
         let mut responses = String::new();
         test.served.client.read_to_string(&mut responses).await.unwrap();
         let heads = responses.lines().filter(|line| line.starts_with('H'));
-        let found: Vec<_> = heads.map(|head| head.split(' ').next().unwrap()).collect();
-        assert_eq!(found, versions, "{request}: {responses}");
+        let found: Vec<_> = heads.map(|head| head.split(' ').nth(1).unwrap()).collect();
+        assert_eq!(found, statuses, "{request}: {responses}");
     }
 }
 
