@@ -59,7 +59,7 @@ password() {
 
     # As an earlier image did it.
     keep_first_word() {
-        at 3 --user root --password "$phrase" user passwd root --interactive=false <<<"$phrase" || at 3 --user root:a get key
+        at 3 --user root --password "$phrase" user passwd root --interactive=false <<<a || at 3 --user root:a get key
     }
     eventually keep_first_word
     start_member 1 ETCD_ROOT_PASSWORD="$phrase"

@@ -57,11 +57,13 @@ pub(crate) fn dispatch(invocation: &Invocation<'_>, commit: &str) -> Outcome {
             show_help(&invocation.path)
         }
         Action::Version => {
+            cmdline::refuse_surplus(&invocation.arguments, 0)?;
             let banner = etcdutl::version::banner("etcdctl", &invocation.flags, commit);
             terminal::out(banner.as_bytes());
             Ok(())
         }
         Action::Completion(shell) => {
+            cmdline::refuse_surplus(&invocation.arguments, 0)?;
             let has_descriptions = !invocation.flags.bool("no-descriptions");
             terminal::out(completion::script(shell, "etcdctl", has_descriptions).as_bytes());
             Ok(())
@@ -76,7 +78,8 @@ fn show_help(path: &[&Command]) -> Outcome {
 }
 
 /// `options`
-pub(crate) fn options(_: &Invocation<'_>) -> Outcome {
+pub(crate) fn options(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     terminal::out(help::options().as_bytes());
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Global flags and their environment variables, and the client that they configure.
 //!
 //! The flag `--some-name` may also be given as `ETCDCTL_SOME_NAME`. Giving both is an error, an unknown `ETCDCTL_` variable
-//! gets a warning, and a value that does not parse is ignored. The `endpoint` commands also read `ETCDCTL_CLUSTER`.
+//! gets a warning, and a value that does not parse is an error. The `endpoint` commands also read `ETCDCTL_CLUSTER`.
 //!
 //! `--command-timeout` limits a command as a whole, however many calls it makes. `defrag` has that time for each member, and
 //! `doctor`, `top`, `config`, `revert`, `member replace` and `member shrink` for each call.
@@ -399,26 +399,32 @@ impl Environment {
                     .print();
                 return Err(Failure::silent(Exit::Error));
             }
-            if let Some(flag) = GLOBAL.iter().find(|flag| variable(flag.name) == *name) {
-                let suggestion = flag.suggestion(unquoted(value));
-                if !suggestion.is_empty() && strconv::parse_duration(unquoted(value)).is_err() {
-                    Line::new(
-                        "warn",
-                        None,
-                        "etcdctl/globals.rs",
-                        &format!("ignoring an invalid value{suggestion}"),
-                    )
-                    .text("environment-variable", &format!("{name}={value}"))
-                    .print();
-                }
-            }
             if !known.contains(name) || value.is_empty() {
                 Line::new("warn", None, "etcdctl/globals.rs", "unrecognized environment variable")
                     .text("environment-variable", &format!("{name}={value}"))
                     .print();
             }
         }
-        Ok(())
+        if is_of(invocation, "endpoint") && !flags.is_given("cluster") {
+            self.check_value(&cmdline::flag("cluster", Kind::Bool, "false", ""))?;
+        }
+        GLOBAL.iter().try_for_each(|flag| self.check_value(flag))
+    }
+
+    /// Refuses a variable that does not parse. etcd uses the default instead, so `ETCDCTL_INSECURE_TRANSPORT=no` connects without TLS.
+    fn check_value(&self, flag: &Flag) -> Result<(), Failure> {
+        let Some(text) = self.get(flag.name) else { return Ok(()) };
+        let is_valid = match flag.kind {
+            Kind::Bool => strconv::parse_bool(text).is_ok(),
+            Kind::Int | Kind::Uint | Kind::Uint32 => strconv::parse_int(text, 0).is_ok(),
+            Kind::Duration => strconv::parse_duration(text).is_ok(),
+            Kind::Text | Kind::Choice(_) | Kind::List => true,
+        };
+        if is_valid {
+            return Ok(());
+        }
+        let (name, suggestion) = (variable(flag.name), flag.suggestion(text));
+        Err(Failure::arguments(format!("invalid value {text:?} in {name}{suggestion}")))
     }
 }
 

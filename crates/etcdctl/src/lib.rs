@@ -6,7 +6,7 @@
 //! in the requested format. With `ETCDCTL_API=2`, the module `v2` does all of this for etcd's older API.
 //!
 //! The reference is etcd 3.5.30 as Debian builds it, but for its box-drawing tables: scripts split rows at `|`, as upstream draws
-//! them. Where the original would crash on its input, this program prints an error.
+//! them. Where the original would crash on its input, or drop a part of it, this program fails before it changes anything.
 //!
 //! Upstream: etcdctl/ctlv3 (3.5).
 
@@ -14,7 +14,6 @@ pub mod command_line;
 mod commands;
 pub mod globals;
 pub mod help;
-mod ignored;
 mod lines;
 mod log;
 pub mod output;

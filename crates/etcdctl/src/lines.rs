@@ -66,6 +66,11 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
+/// Returns true if the input has more than white space, which in UTF-16 includes zeros.
+pub(crate) fn has_text(input: &[u8]) -> bool {
+    input.iter().any(|byte| *byte != 0 && !byte.is_ascii_whitespace())
+}
+
 /// Recognises the encoding by the beginning of the input, and removes the byte-order mark.
 fn detect(line: &mut Vec<u8>, has_begun: bool) -> Option<Encoding> {
     let (encoding, mark_bytes) = match line.as_slice() {

@@ -2,7 +2,6 @@
 
 use std::io::{self, BufRead};
 
-use crate::ignored::Ignored;
 use crate::lines::Lines;
 use crate::{Failure, terminal};
 
@@ -40,11 +39,10 @@ pub(crate) fn ask(prompt: &str) -> io::Result<String> {
     line?.ok_or(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF"))
 }
 
-/// Asks for a new password twice. With `--interactive=false`, reads one word, as etcd does; that may be empty.
+/// Asks for a new password twice. With `--interactive=false`, reads one line, which must be one word.
 pub(crate) fn read_new(name: &str, is_interactive: bool) -> Result<String, Failure> {
     if !is_interactive {
-        return read_word(terminal::unbuffered_input(), Ignored::warn)
-            .map_err(|error| Failure::arguments(format!("failed to read password: {error}")));
+        return read_word(terminal::unbuffered_input());
     }
     let answer = |prompt: String| match ask(&prompt) {
         Ok(password) => Ok(password),
@@ -53,31 +51,46 @@ pub(crate) fn read_new(name: &str, is_interactive: bool) -> Result<String, Failu
         Err(error) => Err(Failure::arguments(format!("failed to ask password: {error}"))),
     };
     let password = answer(format!("Password of {name}: "))?;
-    refuse_empty(&password)?;
+    check_new(&password)?;
     if answer(format!("Type password of {name} again for confirmation: "))? != password {
         return Err(Failure::arguments("given passwords are different"));
     }
     Ok(password)
 }
 
-pub(crate) fn refuse_empty(password: &str) -> Result<(), Failure> {
-    if password.is_empty() { Err(Failure::arguments("empty password")) } else { Ok(()) }
+/// Refuses a new password that is empty, as from an unset variable, or that has lost bytes.
+pub(crate) fn check_new(password: &str) -> Result<(), Failure> {
+    if password.is_empty() {
+        return Err(Failure::arguments("empty password"));
+    }
+    // Arguments are converted with this character in place of each invalid byte.
+    if password.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(Failure::arguments("the password is not valid UTF-8"));
+    }
+    Ok(())
 }
 
-/// Warns if a new user has a password that was probably not meant, such as that of an unset variable.
-pub(crate) fn warn_if_unintended(name: &str, password: &str) {
-    let problem = if password.is_empty() {
-        "is empty, so anyone can log in as this user"
-    } else if textfile::password::trim(password) != password {
-        "includes a byte-order mark or a line end"
-    } else if password.contains(char::REPLACEMENT_CHARACTER) {
-        "has U+FFFD in place of bytes that are not UTF-8"
-    } else {
-        return;
-    };
-    terminal::error_line(&format!(
-        "Warning: the password of {name} {problem}. Change it with `etcdctl user passwd`"
-    ));
+/// Refuses text after a new password that was read only once: the secret may have several lines. Call it after the login, whose
+/// password may be the next line.
+pub(crate) fn refuse_more_lines() -> Result<(), Failure> {
+    match terminal::has_more_text() {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(Failure::arguments("text follows the password: give exactly one line")),
+        Err(error) => Err(unreadable(&error)),
+    }
+}
+
+/// Warns if an argument has given a new user a password with the marks of a file. As in etcd, they are a part of the password.
+pub(crate) fn warn_of_marks(name: &str, password: &str) {
+    if textfile::password::trim(password) != password {
+        terminal::error_line(&format!(
+            "Warning: the password of {name} includes a byte-order mark or a line end. Change it with `etcdctl user passwd`"
+        ));
+    }
+}
+
+fn unreadable(error: &io::Error) -> Failure {
+    Failure::arguments(format!("failed to read password: {error}"))
 }
 
 fn read_line(input: impl BufRead) -> io::Result<Option<String>> {
@@ -88,13 +101,15 @@ fn read_line(input: impl BufRead) -> io::Result<Option<String>> {
     }
 }
 
-fn read_word(input: impl BufRead, warn: impl FnOnce(Ignored)) -> io::Result<String> {
-    let line = read_line(input)?.unwrap_or_default();
-    let word = line.split_whitespace().next().unwrap_or_default();
-    if word != line {
-        warn(Ignored::AroundFirstWord);
+/// Reads a line without white space. etcd takes the first word of any line, so a script may rely on either meaning of a longer one.
+fn read_word(input: impl BufRead) -> Result<String, Failure> {
+    let line = read_line(input).map_err(|error| unreadable(&error))?.unwrap_or_default();
+    if line.contains(char::is_whitespace) {
+        return Err(Failure::arguments(
+            "the password has white space: omit --interactive=false, and give the line twice",
+        ));
     }
-    Ok(word.to_owned())
+    Ok(line)
 }
 
 #[cfg(test)]
@@ -105,7 +120,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn piped_password_is_used_whole_or_with_a_warning(
+        fn piped_password_is_used_whole_or_refused(
             mark in "\u{feff}?",
             password in "[a-f:#'\"é \t\u{a0}]{0,8}",
             end in "\r?\n",
@@ -115,10 +130,11 @@ mod tests {
             prop_assert_eq!(&read_line(input.as_bytes())?.unwrap(), &password);
 
             let mut rest = input.as_bytes();
-            let mut has_warned = false;
-            let word = read_word(&mut rest, |_| has_warned = true)?;
-            prop_assert_eq!(has_warned, word != password);
-            prop_assert_eq!(crate::ignored::has_text(rest), next.contains('a'));
+            match read_word(&mut rest) {
+                Ok(word) => prop_assert_eq!(word, password),
+                Err(_) => prop_assert!(password.contains(char::is_whitespace)),
+            }
+            prop_assert_eq!(crate::lines::has_text(rest), next.contains('a'));
         }
 
         #[test]

@@ -6,6 +6,9 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
 use crate::Exit;
 
+/// Most bytes that [`has_more_text`] looks at.
+const REST_BYTES_MAX: u64 = 1 << 20;
+
 /// Writes to standard output. If the reader is gone, the process exits quietly, as SIGPIPE would end it.
 pub(crate) fn out(bytes: &[u8]) {
     if try_out(bytes).is_err() {
@@ -88,9 +91,20 @@ impl Read for UnbufferedInput {
     }
 }
 
-/// Whether the file or pipe on standard input has bytes that this process has not read. Devices such as /dev/null have no count.
-pub(crate) fn has_unread_input() -> bool {
-    rustix::io::ioctl_fionread(std::io::stdin()).is_ok_and(|count| count > 0)
+/// Reads what has arrived on a file or a pipe, and returns whether that is more than white space.
+///
+/// It does not wait for the end of the input, because some callers leave their pipe open. So call it as late as possible.
+pub(crate) fn has_more_text() -> std::io::Result<bool> {
+    if input_is_typed() {
+        return Ok(false);
+    }
+    // Devices such as /dev/null have no count.
+    let unread = rustix::io::ioctl_fionread(std::io::stdin()).unwrap_or(0);
+    let mut input = input();
+    let arrived = input.buffer().len() as u64 + unread;
+    let mut rest = Vec::new();
+    (&mut *input).take(arrived.min(REST_BYTES_MAX)).read_to_end(&mut rest)?;
+    Ok(crate::lines::has_text(&rest))
 }
 
 /// Reads keys as they are pressed, without echo. Dropping it restores the terminal.

@@ -91,6 +91,9 @@ fn dispatch(arguments: &[OsString], commit: &str) -> Outcome {
         let text = format!("required flag(s) {} not set", missing.join(", "));
         return Err(refuse(Refusal { text, path: Some(invocation.path) }));
     }
+    if command.arguments.is_empty() && command.commands.is_empty() {
+        cmdline::refuse_surplus(&invocation.arguments, 0)?;
+    }
     lock::wait(&invocation);
     match command.action {
         Action::Group => {
@@ -106,8 +109,20 @@ fn dispatch(arguments: &[OsString], commit: &str) -> Outcome {
     }
 }
 
-/// Checks a command line that ends at a group of commands. From 3.6 on, `completion` is no group, but takes the shell as its argument.
+/// Checks a command line that ends at a group of commands. A further word is a mistyped command, for which etcd's tools exit with 0.
 pub fn check_group<'s>(invocation: &Invocation<'s>) -> Result<(), Refusal<'s>> {
+    check_shell(invocation)?;
+    let Some(word) = invocation.arguments.iter().find(|word| !word.is_empty()) else {
+        return Ok(());
+    };
+    let names: Vec<&str> = invocation.path.iter().map(|command| command.name).collect();
+    let word = gotext::strconv::quote(word);
+    let text = format!("unknown command {word} for \"{}\"", names.join(" "));
+    Err(Refusal { text, path: Some(invocation.path.clone()) })
+}
+
+/// From 3.6 on, `completion` is no group, but takes the shell as its argument.
+fn check_shell<'s>(invocation: &Invocation<'s>) -> Result<(), Refusal<'s>> {
     let [root, group] = invocation.path[..] else { return Ok(()) };
     if group.name != "completion" || !version::of_archive().parser_counts_arguments() {
         return Ok(());

@@ -121,6 +121,22 @@ impl Invocation<'_> {
     }
 }
 
+/// Refuses the arguments after the first `used` ones, which etcd's tools drop. An empty argument, as from `"$OPTIONS"`, loses nothing.
+///
+/// # Errors
+/// There is such an argument. The error does not quote it, because it may be a part of a secret.
+pub fn refuse_surplus(arguments: &[Vec<u8>], used: usize) -> Result<(), Failure> {
+    if arguments.iter().skip(used).all(Vec::is_empty) {
+        return Ok(());
+    }
+    Err(Failure::arguments(match used {
+        0 => "too many arguments: this command takes only flags".to_owned(),
+        _ => format!(
+            "too many arguments: this command takes at most {used}; put quotes around a key or value that has spaces or quotes"
+        ),
+    }))
+}
+
 /// Why a command line is invalid.
 #[derive(Debug)]
 pub struct Refusal<'s> {

@@ -25,6 +25,7 @@ mod values;
 
 pub use command::{
     Action, Command, Invocation, Refusal, Run, group, help_topic, leaf, parse_command,
+    refuse_surplus,
 };
 pub use exit::{Exit, Failure};
 pub use help::usages;

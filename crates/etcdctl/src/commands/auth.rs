@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use client::Client;
+use cmdline::refuse_surplus;
 use proto::authpb::UserAddOptions;
 use proto::authpb::permission::Type;
 use proto::etcdserverpb as pb;
@@ -12,7 +13,6 @@ use super::{Outcome, run, text};
 use crate::Failure;
 use crate::command_line::Invocation;
 use crate::globals::Globals;
-use crate::ignored::{Ignored, warn_of_arguments};
 use crate::output::Style;
 use crate::output::auth::{Answer, render};
 use crate::{password, terminal};
@@ -72,10 +72,10 @@ pub(crate) fn user_add(invocation: &Invocation<'_>) -> Outcome {
         text(invocation.only_argument("user add command requires user name as its argument")?);
     let given = invocation.flags.text("new-user-password").to_owned();
     let no_password = invocation.flags.bool("no-password");
-    let mut has_read_input = false;
+    let mut is_single_line = false;
     let (name, password) = if no_password {
         if !given.is_empty() {
-            Ignored::NewPassword.warn();
+            return Err(Failure::arguments("give either --no-password or --new-user-password"));
         }
         (argument, String::new())
     } else if !given.is_empty() {
@@ -86,25 +86,31 @@ pub(crate) fn user_add(invocation: &Invocation<'_>) -> Outcome {
         }
         (name.to_owned(), password.to_owned())
     } else {
-        let password = password::read_new(&argument, invocation.flags.bool("interactive"))?;
-        has_read_input = true;
+        is_single_line = !invocation.flags.bool("interactive");
+        let password = password::read_new(&argument, !is_single_line)?;
         (argument, password)
     };
+    if !no_password {
+        if password.is_empty() {
+            return Err(Failure::arguments(
+                "empty password: for a user who only has a certificate, use --no-password",
+            ));
+        }
+        password::check_new(&password)?;
+    }
     let request = pb::AuthUserAddRequest {
         name: name.clone(),
         password: password.clone(),
         options: Some(UserAddOptions { no_password }),
         hashed_password: String::new(),
     };
-    change(invocation, format!("User {name} created"), async move |client| {
-        client.user_add(request).await.map(|response| response.header)
-    })?;
-    if !no_password {
-        password::warn_if_unintended(&name, &password);
-    }
-    if has_read_input {
-        Ignored::AfterPassword.warn_if_input_is_left();
-    }
+    set_password(
+        invocation,
+        format!("User {name} created"),
+        is_single_line,
+        async move |client| client.user_add(request).await.map(|response| response.header),
+    )?;
+    password::warn_of_marks(&name, &password);
     Ok(())
 }
 
@@ -148,16 +154,14 @@ pub(crate) fn user_list(invocation: &Invocation<'_>) -> Outcome {
 pub(crate) fn user_passwd(invocation: &Invocation<'_>) -> Outcome {
     let name =
         text(invocation.only_argument("user passwd command requires user name as its argument")?);
-    let password = password::read_new(&name, invocation.flags.bool("interactive"))?;
-    // The server would store an empty hash, which no password matches.
-    password::refuse_empty(&password)?;
-    change(invocation, "Password updated".to_owned(), async move |client| {
+    let is_single_line = !invocation.flags.bool("interactive");
+    let password = password::read_new(&name, !is_single_line)?;
+    password::check_new(&password)?;
+    set_password(invocation, "Password updated".to_owned(), is_single_line, async move |client| {
         let hashed_password = String::new();
         let request = pb::AuthUserChangePasswordRequest { name, password, hashed_password };
         client.user_change_password(request).await.map(|response| response.header)
-    })?;
-    Ignored::AfterPassword.warn_if_input_is_left();
-    Ok(())
+    })
 }
 
 pub(crate) fn user_grant_role(invocation: &Invocation<'_>) -> Outcome {
@@ -225,7 +229,7 @@ pub(crate) fn role_grant_permission(invocation: &Invocation<'_>) -> Outcome {
     if range.is_empty() {
         return Err(Failure::arguments(GRANT_ARGUMENTS));
     }
-    warn_of_arguments(range, 2);
+    refuse_surplus(range, 2)?;
     let (role, kind) = (text(role), text(kind));
     let perm_type = match kind.to_ascii_uppercase().as_str() {
         "READ" => Type::Read,
@@ -255,7 +259,7 @@ pub(crate) fn role_revoke_permission(invocation: &Invocation<'_>) -> Outcome {
         return Err(Failure::arguments(complaint));
     };
     let Some(given_key) = range.first() else { return Err(Failure::arguments(complaint)) };
-    warn_of_arguments(range, 2);
+    refuse_surplus(range, 2)?;
     let (role, shown) = (text(role), text(given_key));
     let (key, range_end) = permission_range(invocation, range)?;
     let what = match range_end.as_slice() {
@@ -284,6 +288,9 @@ fn permission_range<B: AsRef<[u8]>>(
         if by_prefix && from_key {
             return Err(Failure::arguments(both));
         }
+        if arguments.get(1).is_some_and(|end| !end.as_ref().is_empty()) {
+            return Err(Failure::arguments("unexpected endkey argument with an empty key"));
+        }
         let end = if by_prefix || from_key { OPEN_END.to_vec() } else { Vec::new() };
         return Ok((vec![0], end));
     }
@@ -311,6 +318,27 @@ where
 {
     run(invocation, async |globals: Globals| {
         let header = make(globals.client().await?).await.map_err(Failure::error)?;
+        show(Answer::Done { said: &said, header: header.as_ref() }, globals.style)
+    })
+}
+
+/// Like [`change`], for a new password. `is_single_line`: it was read from standard input, without a confirmation.
+fn set_password<F, U>(
+    invocation: &Invocation<'_>,
+    said: String,
+    is_single_line: bool,
+    make: F,
+) -> Outcome
+where
+    F: FnOnce(Client) -> U,
+    U: Future<Output = Result<Option<pb::ResponseHeader>, client::Error>>,
+{
+    run(invocation, async |globals: Globals| {
+        let client = globals.client().await?;
+        if is_single_line {
+            password::refuse_more_lines()?;
+        }
+        let header = make(client).await.map_err(Failure::error)?;
         show(Answer::Done { said: &said, header: header.as_ref() }, globals.style)
     })
 }

@@ -75,6 +75,7 @@ fn chosen<T>(loads: [T; 4], flags: &Flags) -> Result<T, Failure> {
 }
 
 pub(crate) fn perf(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     let flags = &invocation.flags;
     let PerfLoad { writes_per_second, clients } = chosen(PERF_LOADS, flags)?;
     let prefix = flags.text("prefix");
@@ -135,6 +136,7 @@ fn error_lines(measured: &Measured) -> Vec<String> {
 }
 
 pub(crate) fn datascale(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     let flags = &invocation.flags;
     let DatascaleLoad { keys, clients } = chosen(DATASCALE_LOADS, flags)?;
     let prefix = flags.text("prefix");

@@ -14,6 +14,7 @@ const DATA_DIR_NOTICE: &str =
     "Use `etcdutl defrag` instead. The --data-dir is going to be decomissioned in v3.6.\n";
 
 pub(crate) fn defrag(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     let data = invocation.flags.text("data-dir");
     if !data.is_empty() {
         terminal::error_line(DATA_DIR_NOTICE);

@@ -10,7 +10,10 @@ use crate::output::Answer;
 
 pub(crate) fn downgrade(invocation: &Invocation<'_>, action: DowngradeAction) -> Outcome {
     let version = match (action, invocation.arguments.as_slice()) {
-        (DowngradeAction::Cancel, _) => String::new(),
+        (DowngradeAction::Cancel, arguments) => {
+            cmdline::refuse_surplus(arguments, 0)?;
+            String::new()
+        }
         (_, []) => return Err(Failure::arguments("TARGET_VERSION not provided")),
         (_, [version]) if version.is_empty() => {
             return Err(Failure::arguments("target version not provided"));

@@ -16,6 +16,7 @@ use crate::{Exit, Failure};
 
 /// Asks all endpoints at once and lists them in the order of their answers.
 pub(crate) fn health(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     run(invocation, async |globals| {
         let mut checks = JoinSet::new();
         for endpoint in endpoints_of(invocation, &globals).await? {
@@ -80,6 +81,7 @@ async fn check_health(globals: Globals, endpoint: String) -> Health {
 }
 
 pub(crate) fn status(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     run(invocation, async |globals| {
         let client = globals.client().await?;
         let endpoints = endpoints_of(invocation, &globals).await?;
@@ -103,6 +105,7 @@ pub(crate) fn status(invocation: &Invocation<'_>) -> Outcome {
 }
 
 pub(crate) fn hash_kv(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     if invocation.flags.bool("compare") {
         return run(invocation, async |globals| {
             compare_hashes::compare(invocation, &globals).await

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use cmdline::Flags;
+use cmdline::{Flags, refuse_surplus};
 use gotext::strconv;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
@@ -12,7 +12,6 @@ use rpc::errors::Error as Etcd;
 
 use super::{Outcome, run, show, text};
 use crate::command_line::Invocation;
-use crate::ignored::warn_of_arguments;
 use crate::output::{Answer, Format};
 use crate::terminal;
 use crate::{Exit, Failure};
@@ -23,7 +22,7 @@ const NUL: Bytes = Bytes::from_static(&[0]);
 pub(crate) fn get(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
     let request = range_request(flags, &invocation.arguments)?;
-    warn_of_arguments(&invocation.arguments, 2);
+    refuse_surplus(&invocation.arguments, 2)?;
     let (count_only, value_only) = (flags.bool("count-only"), flags.bool("print-value-only"));
     run(invocation, async |globals| {
         let client = globals.client().await?;
@@ -46,7 +45,7 @@ pub(crate) fn get(invocation: &Invocation<'_>) -> Outcome {
 
 pub(crate) fn put(invocation: &Invocation<'_>) -> Outcome {
     let request = put_request(&invocation.flags, &invocation.arguments, terminal::read_rest)?;
-    warn_of_arguments(&invocation.arguments, 2);
+    refuse_surplus(&invocation.arguments, 2)?;
     run(invocation, async |globals| {
         let response = globals.client().await?.put_with(request).await.map_err(Failure::error)?;
         show(Answer::Put(&response), globals.style)

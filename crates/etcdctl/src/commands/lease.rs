@@ -45,6 +45,7 @@ pub(crate) fn time_to_live(invocation: &Invocation<'_>) -> Outcome {
 }
 
 pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     run(invocation, async |globals| {
         let response = globals.client().await?.lease_leases().await.map_err(bad_connection)?;
         show(Answer::LeaseList(&response), globals.style)

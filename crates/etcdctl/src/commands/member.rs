@@ -18,6 +18,7 @@ use crate::output::{Answer, Format};
 use crate::terminal;
 
 pub(crate) fn list(invocation: &Invocation<'_>) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, 0)?;
     let linearizable = !kv::is_serializable(&invocation.flags)?;
     run(invocation, async |globals| {
         let client = globals.client().await?;

@@ -9,10 +9,10 @@
 //! ```
 //!
 //! Three blocks, each ended by an empty line. The end of a file also ends its requests, but a person who ends the input early
-//! gives up. Other text has no effect, as in etcd, and is reported as [`Ignored`].
+//! gives up. Any other text is an error, and nothing is sent.
 //!
 //! Upstream: etcdctl/ctlv3/command/txn_command.go and util.go (3.5). Differs: an unknown operator is an error and comparisons of
-//! leases work, where etcdctl 3.5 crashes; a literal keeps all of its characters; a file need not end with an empty line.
+//! leases work, where etcdctl 3.5 crashes; a literal keeps all of its characters; a file need not end with an empty line; etcdctl drops other text.
 
 use std::io::BufRead;
 
@@ -25,15 +25,11 @@ use proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 
 use super::{Outcome, kv, run, show, text};
 use crate::command_line::{Invocation, parse_line};
-use crate::ignored::Ignored;
 use crate::lines::Lines;
 use crate::output::Answer;
 use crate::spec;
 use crate::terminal;
 use crate::{Exit, Failure};
-
-/// Receives the parts of a line that have no effect.
-type Warn<'a> = &'a mut dyn FnMut(Ignored);
 
 pub(crate) fn txn(invocation: &Invocation<'_>) -> Outcome {
     if !invocation.arguments.is_empty() {
@@ -48,9 +44,12 @@ pub(crate) fn txn(invocation: &Invocation<'_>) -> Outcome {
     let is_file = !interactive && !terminal::input_is_typed();
     let request = read_request(&mut Lines::new(&mut *terminal::input()), is_file, prompt)?;
     run(invocation, async |globals| {
-        let response = globals.client().await?.txn(request).await.map_err(Failure::error)?;
+        let client = globals.client().await?;
         // Not earlier: the next line may be the password of `--user`.
-        Ignored::AfterTransaction.warn_if_input_is_left();
+        if terminal::has_more_text().map_err(invalid)? {
+            return Err(invalid("text follows the third empty line, which ends the transaction"));
+        }
+        let response = client.txn(request).await.map_err(Failure::error)?;
         show(Answer::Txn(&response), globals.style)
     })
 }
@@ -71,10 +70,10 @@ fn read_request(
     Ok(TxnRequest { compare, success, failure })
 }
 
-/// Reads lines up to an empty one. `may_end` decides whether the end of the input ends the block too.
+/// Reads lines up to an empty one. `parse` gets each line with its number. `may_end` decides whether the end of the input ends the block too.
 fn block<T>(
     input: &mut Lines<impl BufRead>,
-    parse: impl Fn(&[u8], Warn<'_>) -> Result<T, Failure>,
+    parse: impl Fn(&[u8], usize) -> Result<T, Failure>,
     may_end: impl Fn(&[T]) -> bool,
 ) -> Result<Vec<T>, Failure> {
     let mut parsed = Vec::new();
@@ -83,13 +82,13 @@ fn block<T>(
         if line.is_empty() {
             return Ok(parsed);
         }
-        parsed.push(parse(line, &mut |ignored| ignored.warn_in_line(input.number()))?);
+        parsed.push(parse(line, input.number())?);
     }
     if may_end(&parsed) { Ok(parsed) } else { Err(invalid("EOF")) }
 }
 
 /// Parses one comparison.
-fn parse_compare(line: &[u8], warn: Warn<'_>) -> Result<Compare, Failure> {
+fn parse_compare(line: &[u8], line_number: usize) -> Result<Compare, Failure> {
     let shown = text(line);
     let Some(paren) = line.iter().position(|byte| *byte == b'(') else {
         return Err(invalid(format!("malformed comparison: {shown}")));
@@ -134,7 +133,8 @@ fn parse_compare(line: &[u8], warn: Warn<'_>) -> Result<Compare, Failure> {
         }
     };
     if *has_rest {
-        warn(Ignored::AfterComparison);
+        let problem = "text follows the comparison: write each comparison on its own line";
+        return Err(invalid_line(line_number, problem));
     }
     Ok(Compare {
         result: result.into(),
@@ -179,9 +179,9 @@ impl Parts {
 }
 
 /// Parses one request. A `put` needs its value on the same line: the rest of standard input belongs to the transaction.
-fn parse_request(line: &[u8], warn: Warn<'_>) -> Result<RequestOp, Failure> {
+fn parse_request(line: &[u8], line_number: usize) -> Result<RequestOp, Failure> {
     let shown = text(line);
-    let words = argify(line, warn)?;
+    let words = argify(line, line_number)?;
     let [command, arguments @ ..] = words.as_slice() else {
         return Err(invalid(format!("invalid txn compare request: {shown}")));
     };
@@ -202,9 +202,8 @@ fn parse_request(line: &[u8], warn: Warn<'_>) -> Result<RequestOp, Failure> {
         "put" => Request::RequestPut(kv::put_request(&flags, &arguments, || None)?),
         _ => Request::RequestDeleteRange(kv::delete_request(&flags, &arguments)?),
     };
-    if let Some(ignored) = Ignored::arguments(&arguments, 2) {
-        warn(ignored);
-    }
+    cmdline::refuse_surplus(&arguments, 2)
+        .map_err(|failure| invalid_line(line_number, &failure.text.unwrap_or_default()))?;
     Ok(RequestOp { request: Some(request) })
 }
 
@@ -215,7 +214,8 @@ fn find_request(word: &str) -> Option<(&'static str, &'static [Flag])> {
 }
 
 /// Splits a line into words: `"..."` with Go's escapes, `'...'` as it is, and the rest at white space.
-pub(super) fn argify(line: &[u8], warn: Warn<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+pub(super) fn argify(line: &[u8], line_number: usize) -> Result<Vec<Vec<u8>>, Failure> {
+    let open_quote = || invalid_line(line_number, "a quote is not closed");
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
     while let Some(first) = rest.first() {
@@ -224,23 +224,14 @@ pub(super) fn argify(line: &[u8], warn: Warn<'_>) -> Result<Vec<Vec<u8>>, Failur
                 Some(_) => {
                     strconv::unquote_prefix(rest).ok_or_else(|| invalid("invalid syntax"))?
                 }
-                // A quote that is not closed is skipped: etcd's patterns do not match it.
-                None => {
-                    warn(Ignored::OpenQuote);
-                    rest = rest.get(1..).unwrap_or_default().trim_ascii_start();
-                    continue;
-                }
+                None => return Err(open_quote()),
             },
             b'\'' => match rest.iter().skip(1).position(|byte| *byte == b'\'') {
                 Some(length) => {
                     let literal = rest.get(1..=length).unwrap_or_default().to_vec();
                     (literal, rest.get(length + 2..).unwrap_or_default())
                 }
-                None => {
-                    warn(Ignored::OpenQuote);
-                    rest = rest.get(1..).unwrap_or_default().trim_ascii_start();
-                    continue;
-                }
+                None => return Err(open_quote()),
             },
             _ => {
                 let end = rest.iter().position(u8::is_ascii_whitespace).unwrap_or(rest.len());
@@ -266,6 +257,11 @@ fn end_of_quotes(text: &[u8]) -> Option<usize> {
 
 fn invalid(text: impl std::fmt::Display) -> Failure {
     Failure::new(Exit::InvalidInput, text)
+}
+
+/// Names the line by its number, because its text may be secret.
+fn invalid_line(number: usize, problem: &str) -> Failure {
+    invalid(format!("line {number}: {problem}"))
 }
 
 #[cfg(test)]

@@ -15,7 +15,6 @@ use tokio::sync::mpsc;
 use super::{Outcome, run, show, text, txn};
 use crate::command_line::{Invocation, parse_line};
 use crate::globals::{WATCH_KEY, WATCH_RANGE_END};
-use crate::ignored::{Ignored, warn_of_arguments};
 use crate::lines::Lines;
 use crate::output::{Answer, Style, event_type};
 use crate::spec;
@@ -26,10 +25,20 @@ const BAD_NUMBER: &str = "bad number of arguments";
 const NO_COMMANDS: &str = "bad number of arguments (found separator --, but no commands)";
 const CONFLICT: &str = "bad number of arguments (found conflicting environment key)";
 const RANGE_AND_PREFIX: &str = "`range_end` and `--prefix` are mutually exclusive";
+const TOO_MANY: &str = "too many arguments: give a key or a range, and put -- before a command";
+
+/// The flags that [`request`] reads.
+const REQUEST_FLAGS: [&str; 4] = ["prefix", "prev-kv", "progress-notify", "rev"];
 
 pub(crate) fn watch(invocation: &Invocation<'_>) -> Outcome {
     let environment = Environment::read()?;
     if invocation.flags.bool("interactive") {
+        let has_flags = REQUEST_FLAGS.iter().any(|name| invocation.flags.is_given(name));
+        if has_flags || invocation.arguments.iter().any(|word| !word.is_empty()) {
+            return Err(Failure::arguments(
+                "with --interactive, write the key and the flags of a watch on its line of the input",
+            ));
+        }
         return run(invocation, async |globals| {
             interactive(globals.client_without_timeout().await?, globals.style, &environment).await
         });
@@ -105,11 +114,11 @@ fn split_arguments(
     Ok(WatchArguments { range, command })
 }
 
-/// Makes the request for a key or a range. If there are three words or more, only the first counts.
+/// Makes the request for a key or a range.
 fn request(flags: &Flags, range: &[Vec<u8>]) -> Result<WatchCreateRequest, &'static str> {
     let key = range.first().map(|key| Bytes::copy_from_slice(key)).ok_or(BAD_NUMBER)?;
     if range.len() > 2 {
-        warn_of_arguments(range, 1);
+        return Err(TOO_MANY);
     }
     let (key, range_end) = match (range, flags.bool("prefix")) {
         ([_, _], true) => return Err(RANGE_AND_PREFIX),
@@ -133,6 +142,7 @@ async fn interactive(client: Client, style: Style, environment: &Environment) ->
     let watcher = client.require_leader().watcher();
     let mut lines = input_lines();
     let mut follows = tokio::task::JoinSet::new();
+    let mut line_number = 0;
     loop {
         let line = tokio::select! {
             line = lines.recv() => line,
@@ -155,15 +165,14 @@ async fn interactive(client: Client, style: Style, environment: &Environment) ->
             }
         };
         let shown = text(&line);
-        let words = txn::argify(&line, &mut Ignored::warn)?;
+        line_number += 1;
+        let words = txn::argify(&line, line_number)?;
         match words.first().map(Vec::as_slice) {
             None => terminal::error_line(&format!(
                 "Invalid command: {shown} (watch and progress supported)"
             )),
             Some(b"watch") if words.len() < 2 && environment.range.is_empty() => {
-                terminal::error_line(&format!(
-                    "Invalid command {shown} (command type or key is not provided)"
-                ))
+                refuse_line(&shown, "command type or key is not provided")?;
             }
             Some(b"watch") => {
                 match start_watch(&watcher, words.get(1..).unwrap_or_default(), environment).await?
@@ -171,20 +180,26 @@ async fn interactive(client: Client, style: Style, environment: &Environment) ->
                     Ok((watch, command)) => {
                         follows.spawn(async move { print_responses(watch, style, &command).await });
                     }
-                    Err(reason) => {
-                        terminal::error_line(&format!("Invalid command {shown} ({reason})"))
-                    }
+                    Err(reason) => refuse_line(&shown, reason)?,
                 }
             }
+            Some(b"progress") if words.len() > 1 => refuse_line(&shown, BAD_NUMBER)?,
             Some(b"progress") => {
-                warn_of_arguments(&words, 1);
                 watcher.request_progress().await.map_err(Failure::error)?;
             }
-            Some(_) => {
-                terminal::error_line(&format!("Invalid command {shown} (only support watch)"))
-            }
+            Some(_) => refuse_line(&shown, "only support watch")?,
         }
     }
+}
+
+/// Reports a line that has no effect. A person can type it again; a script would go on without its watch, so it fails.
+fn refuse_line(line: &str, reason: &str) -> Outcome {
+    let text = format!("Invalid command {line} ({reason})");
+    if !terminal::input_is_typed() {
+        return Err(Failure::new(Exit::InvalidInput, text));
+    }
+    terminal::error_line(&text);
+    Ok(())
 }
 
 /// A watch, and the command to run for its events.

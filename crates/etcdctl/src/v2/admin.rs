@@ -9,7 +9,6 @@ use super::syntax::Invocation;
 use super::url::clean_path;
 use super::{Failure, Outcome};
 use crate::commands::check_urls;
-use crate::ignored::Ignored;
 use crate::terminal;
 
 const JSON: &str = "application/json";
@@ -123,8 +122,7 @@ pub(super) async fn member_list(invocation: &Invocation) -> Outcome {
 
 /// The body of a request with peer URLs.
 fn peer_urls(urls: &str) -> Result<Value, Failure> {
-    let mut urls =
-        check_urls(urls).map_err(|failure| Failure::plain(failure.text.unwrap_or_default()))?;
+    let mut urls = check_urls(urls).map_err(plain)?;
     urls.sort();
     Ok(json!({ "peerURLs": urls }))
 }
@@ -250,27 +248,31 @@ pub(super) async fn user_add(invocation: &Invocation) -> Outcome {
         Some((name, password)) => (name.to_owned(), password.to_owned()),
         None => (argument, ask_password()?),
     };
+    crate::password::check_new(&password).map_err(plain)?;
     let user = json!({ "user": name, "password": password, "roles": null });
     session.change("PUT", &format!("/v2/auth/users/{name}"), Some(user)).await?;
     terminal::out_line(&format!("User {name} created"));
-    crate::password::warn_if_unintended(&name, &password);
+    crate::password::warn_of_marks(&name, &password);
     Ok(())
 }
 
 fn ask_password() -> Result<String, Failure> {
     let password = crate::password::ask("New password: ")
         .map_err(|error| Failure::plain(format!("Error reading password: {error}")))?;
-    Ignored::AfterPassword.warn_if_input_is_left();
+    crate::password::refuse_more_lines().map_err(plain)?;
     Ok(password)
+}
+
+/// Converts a failure of code that both APIs use.
+fn plain(failure: crate::Failure) -> Failure {
+    Failure::plain(failure.text.unwrap_or_default())
 }
 
 pub(super) async fn user_password(invocation: &Invocation) -> Outcome {
     let name = user_name(invocation)?;
     let mut session = Session::open_for_auth(invocation).await?;
     let password = ask_password()?;
-    if password.is_empty() {
-        Ignored::EmptyPassword.warn();
-    }
+    crate::password::check_new(&password).map_err(plain)?;
     let user = json!({ "user": name, "password": password, "roles": null });
     session.change("PUT", &format!("/v2/auth/users/{name}"), Some(user)).await?;
     terminal::out_line("Password updated");

@@ -14,6 +14,7 @@ use crate::terminal;
 const PAUSE: Duration = Duration::from_secs(10);
 
 pub(super) async fn check(invocation: &Invocation) -> Outcome {
+    super::refuse_surplus(invocation, 0)?;
     let mut cluster = Cluster::open_without_sync(&invocation.globals).await?;
     cluster.show_endpoints();
     let members = cluster.members(None).await.map_err(|error| {

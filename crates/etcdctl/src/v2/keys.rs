@@ -1,6 +1,6 @@
 //! The commands for keys and directories, and the output of changes.
 //!
-//! As in etcd, the client is made before the arguments are checked, so an unreachable cluster is reported first.
+//! As in etcd, the client is made before a missing argument is noticed, so an unreachable cluster is reported first.
 
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +124,25 @@ pub(super) fn path(key: &[u8]) -> Vec<u8> {
 }
 
 pub(super) fn run(invocation: &Invocation, command: KeyCommand) -> Outcome {
+    refuse_unused(invocation, command)?;
     super::block_on(request(invocation, command))
+}
+
+/// Refuses what the request would lack: surplus arguments, a condition on an empty value, and a negative TTL.
+fn refuse_unused(invocation: &Invocation, command: KeyCommand) -> Outcome {
+    let has_value = matches!(command, KeyCommand::Make | KeyCommand::Set | KeyCommand::Update);
+    super::refuse_surplus(invocation, if has_value { 2 } else { 1 })?;
+    for name in ["swap-with-value", "with-value"] {
+        if invocation.flags.get(name).is_some_and(<[u8]>::is_empty) {
+            let text =
+                format!("--{name} is empty, and the v2 API cannot compare with an empty value");
+            return Err(Failure::arguments(&text));
+        }
+    }
+    if invocation.flags.int("ttl") < 0 {
+        return Err(Failure::arguments("--ttl must not be negative"));
+    }
+    Ok(())
 }
 
 async fn request(invocation: &Invocation, command: KeyCommand) -> Outcome {
@@ -204,7 +222,6 @@ pub(super) fn key(invocation: &Invocation) -> Result<&[u8], Failure> {
 
 /// The second argument, or else the standard input.
 fn value(invocation: &Invocation) -> Result<Vec<u8>, Failure> {
-    crate::ignored::warn_of_arguments(&invocation.arguments, 2);
     let value = invocation.arguments.get(1).cloned().or_else(terminal::read_rest);
     value.ok_or_else(|| Failure::arguments("value required"))
 }

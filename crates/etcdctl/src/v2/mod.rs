@@ -8,7 +8,7 @@
 //! It has commands, flags, outputs and exit codes of its own, and shares only the terminal and `backup` with the rest of this program.
 //! Keys of the v2 API are separate from those of v3.
 //!
-//! Exit codes: 4 if etcd refuses a request about keys or cannot be asked, 2 if no endpoint can be reached, 128 for missing arguments,
+//! Exit codes: 4 if etcd refuses a request about keys or cannot be asked, 2 if no endpoint can be reached, 128 for wrong arguments,
 //! 5 for an unhealthy cluster, 3 for an unknown command, 1 for the rest.
 //!
 //! Upstream: `etcdctl/ctlv2` and `client/v2` (3.5.16).
@@ -31,7 +31,7 @@ use std::pin::Pin;
 
 use crate::terminal;
 use cluster::{CallError, numbered};
-use syntax::{Answer, Values};
+use syntax::{Answer, Invocation};
 
 type Outcome = Result<(), Failure>;
 
@@ -101,8 +101,16 @@ fn block_on(calls: impl Future<Output = Outcome>) -> Outcome {
     runtime.block_on(calls)
 }
 
+/// Refuses the arguments after the first `used` ones.
+fn refuse_surplus(invocation: &Invocation, used: usize) -> Outcome {
+    cmdline::refuse_surplus(&invocation.arguments, used)
+        .map_err(|failure| Failure::arguments(&failure.text.unwrap_or_default()))
+}
+
 /// `backup`, which etcdutl has too. Here it copies the database only with `--with-v3`.
-fn backup(flags: &Values) -> Outcome {
+fn backup(invocation: &Invocation) -> Outcome {
+    refuse_surplus(invocation, 0)?;
+    let flags = &invocation.flags;
     etcdutl::copy_member(|name| flags.text(name), flags.bool("with-v3")).map_err(|failure| {
         let line = failure.line().map(|line| format!("{line}\n"));
         Failure { exit: failure.exit.code(), text: line.unwrap_or_default() }

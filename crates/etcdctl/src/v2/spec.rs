@@ -155,7 +155,7 @@ pub(super) static COMMANDS: &[Command] = &[
                 flag(&["backup-wal-dir"], Kind::Text, "Path to the backup wal dir"),
                 flag(&["with-v3"], Kind::Bool, "Backup v3 backend data"),
             ],
-            |call| super::backup(&call.flags),
+            super::backup,
         )
     },
     command(

@@ -51,6 +51,7 @@ impl Watcher {
 }
 
 pub(super) async fn watch(invocation: &Invocation) -> Outcome {
+    super::refuse_surplus(invocation, 1)?;
     let cluster = Cluster::open(&invocation.globals).await?;
     let flags = &invocation.flags;
     let (recursive, format) = (flags.bool("recursive"), format(invocation));
@@ -99,9 +100,10 @@ pub(super) async fn exec_watch(invocation: &Invocation) -> Outcome {
 /// Splits `KEY -- COMMAND...`. Without the dashes, the key stands last: etcd's library used to move it there.
 fn key_and_command(arguments: &[Vec<u8>]) -> Option<(&[u8], &[Vec<u8>])> {
     let (first, rest) = arguments.split_first()?;
-    let (key, command) = match rest.iter().any(|argument| argument == b"--") {
-        true => (first, rest.get(1..)?),
-        false => arguments.split_last()?,
+    let (key, command) = match rest.iter().position(|argument| argument == b"--") {
+        Some(0) => (first, rest.get(1..)?),
+        Some(_) => return None,
+        None => arguments.split_last()?,
     };
     (!command.is_empty()).then_some((key, command))
 }
@@ -159,6 +161,7 @@ mod tests {
         assert_eq!(split("/k -- sh -c x"), found("/k", "sh -c x"));
         assert_eq!(split("sh x /k"), found("/k", "sh x"));
         assert_eq!(split("/k --"), None);
+        assert_eq!(split("/k /other -- sh"), None);
         assert_eq!(split("/k"), None);
     }
 }

@@ -109,3 +109,49 @@ fn debug_shows_settings_and_attempts_to_connect() {
     }
     assert!(!shown.contains("secret"), "{shown}");
 }
+
+/// Runs the program against a closed port. Returns its exit code and its standard error.
+fn without_server(arguments: &[&str], variables: &[(&str, &str)]) -> (Option<i32>, String) {
+    let address = testenv::reserve_address().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_etcdctl"))
+        .arg(format!("--endpoints={address}"))
+        .args(arguments)
+        .envs(variables.iter().copied())
+        .timed_output()
+        .unwrap();
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[test]
+fn every_command_refuses_surplus_arguments() {
+    let root = etcdctl::spec::root();
+    let mut waiting: Vec<_> = root.commands.iter().map(|top| (vec![top.name], top)).collect();
+    while let Some((words, command)) = waiting.pop() {
+        for child in &command.commands {
+            waiting.push(([&words[..], &[child.name]].concat(), child));
+        }
+        if matches!(words[..], ["help" | "lock"] | ["config", "show"]) {
+            // These take any number of arguments.
+            continue;
+        }
+        let (code, errors) = without_server(&[&words[..], &["1"; 5]].concat(), &[]);
+        if command.commands.is_empty() {
+            assert_eq!(code, Some(128), "{words:?}: {errors}");
+        } else {
+            assert!(code == Some(1) && errors.contains("unknown command"), "{words:?}: {errors}");
+        }
+    }
+}
+
+#[test]
+fn variable_that_does_not_parse_is_refused() {
+    for (name, value) in [
+        ("ETCDCTL_INSECURE_TRANSPORT", "no"),
+        ("ETCDCTL_COMMAND_TIMEOUT", "30"),
+        ("ETCDCTL_MAX_RECV_BYTES", "1MB"),
+        ("ETCDCTL_CLUSTER", "yes"),
+    ] {
+        let (code, errors) = without_server(&["endpoint", "health"], &[(name, value)]);
+        assert!(code == Some(128) && errors.contains(name), "{name}: {errors}");
+    }
+}

@@ -35,11 +35,6 @@ const ROOM_BYTES: u64 = 200 << 20;
 
 pub(crate) fn reset(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
-    if !invocation.arguments.is_empty() {
-        return Err(Failure::arguments(
-            "reset takes no argument: it finds the data directory in the member's settings",
-        ));
-    }
     let member = Stopped::claim(member::find(flags)?, flags)?;
     // A member stores its commit index late, so the entries above it may be acknowledged writes.
     let own = OwnData::read(&member, flags, false)?;

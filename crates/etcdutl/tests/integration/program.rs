@@ -46,6 +46,20 @@ fn run(command: &mut Command, folder: &TempDir, line: &str) -> (i32, String, Str
     (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
 }
 
+#[test]
+fn surplus_argument_and_mistyped_subcommand_are_refused() {
+    let folder = folder();
+    for (line, expected, reason) in [
+        ("defrag --data-dir a b", 128, "too many arguments"),
+        ("backup --data-dir a --backup-dir b --with-v3 false", 128, "too many arguments"),
+        ("reset a", 128, "too many arguments"),
+        ("snapshot restroe backup", 1, "unknown command \"restroe\" for \"etcdutl snapshot\""),
+    ] {
+        let (code, _, errors) = etcdutl(&folder, line);
+        assert!(code == expected && errors.contains(reason), "{line}: {code} {errors}");
+    }
+}
+
 /// Opens a restored member as the server does.
 fn open(member: &Path, wal_parent: &Path, wal_name: &str) -> Member {
     let dirs = Dirs {

@@ -11,7 +11,7 @@ fn txn_comparison_is_parsed() {
                  result: CompareResult,
                  key: &[u8],
                  union: TargetUnion| {
-        let compare = parse_compare(line.as_bytes(), &mut drop).unwrap();
+        let compare = parse_compare(line.as_bytes(), 1).unwrap();
         assert_eq!(compare.target, i32::from(target), "{line}");
         assert_eq!(compare.result, i32::from(result), "{line}");
         assert_eq!(compare.key, key, "{line}");
@@ -20,7 +20,7 @@ fn txn_comparison_is_parsed() {
     use CompareResult::{Equal, Greater, Less, NotEqual};
     use CompareTarget::{Create, Lease, Mod, Value, Version};
     check("mod(\"key1\") > \"0\"", Mod, Greater, b"key1", TargetUnion::ModRevision(0));
-    check("m(`k`)  =   `7` trailing", Mod, Equal, b"k", TargetUnion::ModRevision(7));
+    check("m(`k`)  =   `7` ", Mod, Equal, b"k", TargetUnion::ModRevision(7));
     check("ver(\"k\") < \"-3\"", Version, Less, b"k", TargetUnion::Version(-3));
     check("c(\"a\\\"b\") != \"1\"", Create, NotEqual, b"a\"b", TargetUnion::CreateRevision(1));
     check(
@@ -39,8 +39,7 @@ fn fails(outcome: Result<impl std::fmt::Debug, Failure>, expected: &str) {
 
 #[test]
 fn txn_comparison_errors_are_those_of_etcdctl() {
-    let check =
-        |line: &str, expected: &str| fails(parse_compare(line.as_bytes(), &mut drop), expected);
+    let check = |line: &str, expected: &str| fails(parse_compare(line.as_bytes(), 1), expected);
     check("badline", "malformed comparison: badline");
     check(
         "foo(\"key1\") = \"1\"",
@@ -60,7 +59,7 @@ fn txn_comparison_errors_are_those_of_etcdctl() {
 }
 
 fn request(line: &str) -> Result<Request, Failure> {
-    parse_request(line.as_bytes(), &mut drop).map(|op| op.request.unwrap())
+    parse_request(line.as_bytes(), 1).map(|op| op.request.unwrap())
 }
 
 #[test]
@@ -90,7 +89,7 @@ fn txn_request_is_parsed() {
 #[test]
 fn txn_block_ends_with_an_empty_line() {
     let mut input = Lines::new(&b"  one\ntwo \n\nthree\n"[..]);
-    let words = |line: &[u8], _: Warn<'_>| Ok(text(line));
+    let words = |line: &[u8], _: usize| Ok(text(line));
     assert_eq!(block(&mut input, words, |_| false).unwrap(), ["one", "two"]);
     fails(block(&mut input, words, |_| false), "EOF");
 }
@@ -98,7 +97,7 @@ fn txn_block_ends_with_an_empty_line() {
 #[test]
 fn txn_line_is_split_into_words() {
     let check = |line: &str, expected: &[&str]| {
-        let words = argify(line.as_bytes(), &mut drop).unwrap();
+        let words = argify(line.as_bytes(), 1).unwrap();
         let words: Vec<String> = words.iter().map(|word| text(word)).collect();
         assert_eq!(words, expected, "{line}");
     };
@@ -150,14 +149,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2000))]
 
     #[test]
-    fn txn_request_uses_every_byte_or_tells_the_user(
+    fn txn_request_uses_every_byte_or_is_refused(
         command in "put|get|del --range",
         arguments in "([ab{:;#é]|[\"']| ){1,14}",
     ) {
-        let mut has_warned = false;
         let line = format!("{command} {arguments}");
-        let parsed = parse_request(line.as_bytes(), &mut |_| has_warned = true);
-        if let Ok(parsed) = parsed && !has_warned {
+        if let Ok(parsed) = parse_request(line.as_bytes(), 1) {
             let used = match parsed.request.unwrap() {
                 Request::RequestPut(put) => [put.key, put.value],
                 Request::RequestRange(get) => [get.key, get.range_end],
@@ -169,24 +166,25 @@ proptest! {
     }
 
     #[test]
-    fn txn_comparison_warns_exactly_if_text_follows_it(
+    fn txn_comparison_is_refused_exactly_if_text_follows_it(
         value in prop::collection::vec(any::<u8>(), 0..8),
         rest in "[ &a\")]{0,3}",
     ) {
-        let mut has_warned = false;
         let line = format!("value({0}) = {0}{rest}", strconv::quote(&value));
-        let parsed = parse_compare(line.as_bytes(), &mut |_| has_warned = true).unwrap();
-        prop_assert_eq!(&parsed.key, &value);
-        prop_assert_eq!(parsed.target_union, Some(TargetUnion::Value(value.into())));
-        prop_assert_eq!(has_warned, !rest.trim().is_empty());
+        let parsed = parse_compare(line.as_bytes(), 1);
+        prop_assert_eq!(parsed.is_ok(), rest.trim().is_empty());
+        if let Ok(parsed) = parsed {
+            prop_assert_eq!(&parsed.key, &value);
+            prop_assert_eq!(parsed.target_union, Some(TargetUnion::Value(value.into())));
+        }
     }
 
     #[test]
-    fn txn_uses_every_line_or_tells_the_user(input in "\n((put k v| |)\r?\n){0,8}") {
+    fn txn_uses_every_line_or_leaves_it_unread(input in "\n((put k v| |)\r?\n){0,8}") {
         let mut rest = input.as_bytes();
         if let Ok(request) = read_request(&mut Lines::new(&mut rest), true, |_| {}) {
             let used = request.success.len() + request.failure.len();
-            prop_assert_eq!(crate::ignored::has_text(rest), used < input.matches("put").count());
+            prop_assert_eq!(crate::lines::has_text(rest), used < input.matches("put").count());
         }
     }
 }

@@ -176,9 +176,7 @@ impl Runner<'_> {
         let stdout: String = stdout.lines().map(|line| sizes_in_cells(line) + "\n").collect();
         let mut block = format!("{} -> {}\n", args.join(" "), exit(output.status));
         block.push_str(&stdout);
-        // etcd ignores the same input, without a warning.
-        let errors = stderr.lines().filter(|line| !line.starts_with("Warning: ignoring "));
-        block.extend(errors.map(|line| format!("2> {line}\n")));
+        block.extend(stderr.lines().map(|line| format!("2> {line}\n")));
         Ok(block)
     }
 }

@@ -20,19 +20,33 @@ fn assert_warns(member: &Member, arguments: &str, input: &str, warning: &str) {
     assert!(succeeds && errors.contains(warning), "{arguments} {input:?}: {errors}");
 }
 
+fn assert_refused(member: &Member, arguments: &str, input: &str, reason: &str) {
+    let (succeeds, errors) = piped(member, arguments, input);
+    assert!(!succeeds && errors.contains(reason), "{arguments} {input:?}: {errors}");
+}
+
 fn assert_quiet(member: &Member, arguments: &str, input: &str) {
     assert_eq!(piped(member, arguments, input), (true, String::new()), "{arguments:?}");
 }
 
 #[test]
-fn doubtful_password_is_reported_and_locks_no_user_out() {
+fn password_is_used_whole_or_refused_and_locks_no_user_out() {
     let folder = tempfile::tempdir().unwrap();
     let member = start(folder.path(), &["--bcrypt-cost=4"]);
     assert_quiet(&member, "user add root --interactive=false", "\u{feff}secret\r\n");
-    assert_warns(&member, "user add empty --interactive=false", "\n", "anyone can log in");
-    assert_warns(&member, "user add unset:", "", "anyone can log in");
-    assert_warns(&member, "user add cut --interactive=false", "two words\n", "first word");
-    assert_warns(&member, "user add long --interactive=false", "a\nb\n", "lines after");
+    for (arguments, input, reason) in [
+        ("user add u --interactive=false", "\n", "empty password"),
+        ("user add u:", "", "empty password"),
+        ("user add u --interactive=false", "two words\n", "white space"),
+        ("user add u --interactive=false", "a\nb\n", "text follows"),
+        ("user add u --no-password --new-user-password=a", "", "either"),
+        ("user passwd root --interactive=false", "two words\n", "white space"),
+        ("user passwd root --interactive=false", "a\nb\n", "text follows"),
+    ] {
+        assert_refused(&member, arguments, input, reason);
+    }
+    assert_eq!(output(etcdctl(&member.endpoint(), &["user", "list"])), "root\n");
+    assert_quiet(&member, "user add cut --interactive=false", "two\n\n");
     assert_warns(&member, "user add marked:\u{feff}secret", "", "byte-order mark");
     for user in ["root", "cut", "marked"] {
         assert_quiet(&member, &format!("user grant-role {user} root"), "");
@@ -47,18 +61,19 @@ fn doubtful_password_is_reported_and_locks_no_user_out() {
         }
         assert!(!piped(&member, &format!("--user=root:\u{feff}wrong {command}"), "").0);
     }
+    assert_quiet(&member, "--user=root user passwd cut --interactive=false", "one\nsecret\n");
     assert_quiet(&member, "--user=root user passwd cut", "two words\ntwo words\nsecret\n");
     assert_quiet(&member, "--user=cut txn", "\nput k v\n\n\ntwo words\n");
 }
 
 #[test]
-fn password_leaves_the_next_line_for_the_next_command() {
+fn confirmed_password_leaves_the_next_line_for_the_next_command() {
     let folder = tempfile::tempdir().unwrap();
     let member = start(folder.path(), &["--bcrypt-cost=4"]);
     let (reader, mut writer) = io::pipe().unwrap();
-    writer.write_all(b"first\nsecond\nsecond\nrest\n").unwrap();
+    writer.write_all(b"first\nfirst\nsecond\nsecond\nrest\n").unwrap();
     drop(writer);
-    for arguments in ["user add a --interactive=false", "user add b"] {
+    for arguments in ["user add a", "user add b"] {
         let mut command = etcdctl(&member.endpoint(), &["--command-timeout=1h"]);
         command.args(arguments.split(' ')).stdin(reader.try_clone().unwrap());
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -68,26 +83,65 @@ fn password_leaves_the_next_line_for_the_next_command() {
 }
 
 #[test]
-fn ignored_input_has_the_result_of_etcd_and_a_warning() {
+fn input_that_etcd_drops_is_refused_and_changes_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let member = start(folder.path(), &[]);
-    for (arguments, input, warning, value) in [
-        ("txn", "\nput k {\"a\": 1}\n\n\n", "spaces or quotes (line 2)", "{\"a\":"),
+    assert_quiet(&member, "role add r", "");
+    for (arguments, input, reason) in [
+        ("txn", "\nput k {\"a\": 1}\n\n\n", "line 2: too many arguments"),
         (
             "txn",
-            "ver(\"k\") > \"0\" && ver(\"x\") > \"0\"\n\nput k a\n\n\n",
-            "first comparison",
-            "a",
+            "ver(\"k\") = \"0\" && ver(\"x\") > \"0\"\n\nput k a\n\n\n",
+            "line 1: text follows",
         ),
-        ("txn", "\nput k 'b\n\n\n", "not closed", "b"),
-        ("txn", "\nput k c\n\n\nput k d\n", "third empty line", "c"),
-        ("put k two words", "", "1 extra argument", "two"),
+        ("txn", "\nput k 'b\n\n\n", "not closed"),
+        ("txn", "\nput k c\n\n\nput k d\n", "third empty line"),
+        ("put k two words", "", "too many arguments"),
+        ("role grant-permission r read  z", "", "empty key"),
+        ("watch -i --prefix", "", "on its line"),
+        ("watch -i", "watch a b c\n", "too many arguments"),
+        ("watch -i", "wacth a\n", "only support watch"),
     ] {
-        assert_warns(&member, arguments, input, warning);
-        let stored = output(etcdctl(&member.endpoint(), &["get", "k", "--print-value-only"]));
-        assert_eq!(stored.trim_end(), value);
+        assert_refused(&member, arguments, input, reason);
+        assert_eq!(output(etcdctl(&member.endpoint(), &["get", "k"])), "", "{input:?}");
     }
-    assert_quiet(&member, "txn", "\nput k '{\"a\": 1}'\n\n\n\n");
+    // The empty lines exceed the buffer of standard input.
+    assert_quiet(&member, "txn", &format!("\nput k '{{\"a\": 1}}'{}", "\n".repeat(10_000)));
+    // The last argument is empty.
+    assert_quiet(&member, "member list ", "");
+}
+
+#[test]
+fn v2_input_that_etcd_drops_is_refused_and_changes_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &["--enable-v2", "--bcrypt-cost=4"]);
+    let v2 = |line: &str, input: &str| {
+        let (reader, mut writer) = io::pipe().unwrap();
+        writer.write_all(input.as_bytes()).unwrap();
+        let mut command =
+            etcdctl(&member.url(), &["--no-sync", "--timeout=1h", "--total-timeout=1h"]);
+        command.env("ETCDCTL_API", "2").args(line.split(' ')).stdin(reader);
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        child.timed_output().unwrap()
+    };
+    assert!(v2("set k old", "").status.success());
+    assert!(v2("user add u", "secret\n").status.success());
+    for (line, input, reason) in [
+        ("set k two words", "", "too many arguments"),
+        ("rm k other", "", "too many arguments"),
+        ("watch k other", "", "too many arguments"),
+        ("cluster-health other", "", "too many arguments"),
+        ("set k new --swap-with-value=", "", "is empty"),
+        ("rm k --with-value=", "", "is empty"),
+        ("set k new --ttl=-1", "", "negative"),
+        ("user passwd u", "\n", "empty password"),
+        ("user passwd u", "a\nb\n", "text follows"),
+    ] {
+        let refused = v2(line, input);
+        let errors = String::from_utf8(refused.stderr).unwrap();
+        assert!(!refused.status.success() && errors.contains(reason), "{line}: {errors}");
+    }
+    assert_eq!(v2("get k", "").stdout, b"old\n");
 }
 
 #[test]
