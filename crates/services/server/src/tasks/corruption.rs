@@ -17,7 +17,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use ids::{ClusterId, MemberId};
@@ -59,7 +59,9 @@ pub(crate) async fn check_at_start(
     let id = parts.member_id;
     tracing::info!(local_member_id = %id, "starting initial corruption check");
     let store = parts.machine.reader();
+    let begun = Instant::now();
     let hashed = tokio::task::spawn_blocking(move || store.hash_kv(0)).await;
+    let limit = limit_at_start(config.request_timeout(), begun.elapsed());
     let failed = |reason| InitialCheckError::Hash { member_id: id, reason };
     let hashed = hashed.map_err(|error| failed(error.to_string()))?;
     let own = hashed.map_err(|error| failed(error.to_string()))?.hashed;
@@ -76,7 +78,7 @@ pub(crate) async fn check_at_start(
         client: &PeerClient::new(dialler.clone()),
         cluster_id: parts.cluster_id,
         member_id: id,
-        limit: config.request_timeout(),
+        limit,
     };
     let peers = hash_client.peers(&members, own.revision).await;
     if differing(own, &peers) > 0 {
@@ -89,6 +91,14 @@ pub(crate) async fn check_at_start(
         tracing::warn!(local_member_id = %id, "skipped the initial corruption check; no running member gave a comparable hash");
     }
     Ok(())
+}
+
+/// Returns how long a starting member waits for a peer's hash. The peer hashes the same data while it serves clients, so it gets three
+/// times as long as this member took: with a request timeout of 7 s and 20 s for the own hash, 67 s.
+///
+/// The periodic check allows for the slowest disk instead. Here, a frozen peer would then delay the start by many minutes.
+fn limit_at_start(request_timeout: Duration, own_hash: Duration) -> Duration {
+    request_timeout + 3 * own_hash
 }
 
 /// Counts the members whose hash differs for the same compact revision.
@@ -326,7 +336,6 @@ async fn ask(server: &Server, revision: i64) -> Vec<Peer> {
         client: server.peers.client(),
         cluster_id: server.local.cluster_id,
         member_id: server.local.member_id,
-        // The check at start gets no such time: a peer that hangs would delay the start.
         limit: server.config.request_timeout()
             + peer::time_to_read(server.storage.backend.view().size().in_use_bytes),
     };

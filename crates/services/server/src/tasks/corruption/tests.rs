@@ -24,6 +24,13 @@ fn initial_corrupt_check_compares_hashes_of_the_same_compact_revision() {
 }
 
 #[test]
+fn initial_corrupt_check_waits_longer_for_a_database_that_takes_long_to_hash() {
+    let seconds = Duration::from_secs;
+    assert_eq!(limit_at_start(seconds(7), Duration::ZERO), seconds(7));
+    assert_eq!(limit_at_start(seconds(7), seconds(20)), seconds(67));
+}
+
+#[test]
 fn corrupt_check_names_the_first_member_that_differs() {
     let kv = |hash, revision, compact_revision| mvcc::HashKv {
         hashed: hashed(hash, revision, compact_revision),
