@@ -3,7 +3,7 @@
 //! `history` reads the events, and `report` prints each revision as soon as it is complete. Memory holds one response of the server
 //! and the largest deletions. If the history cannot be read to its end, the command fails and prints no summary.
 
-mod history;
+pub(super) mod history;
 mod report;
 
 use client::Client;

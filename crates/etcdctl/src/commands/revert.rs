@@ -3,12 +3,13 @@
 //! The command has two phases:
 //!
 //! 1. **Compare** (`compare`). It reads the old keys (from history or a `backup`) and the current keys page by page, merges them,
-//!    and lets `plan` decide on each key. The steps go to a `spool`. Nothing is written yet, so a compaction or a wrong backup
-//!    cannot leave the keys half reverted.
+//!    and lets `plan` decide on each key. An absent key stays absent if it is among the later `deletions`. The steps go to a
+//!    `spool`. Nothing is written yet, so a compaction or a wrong backup cannot leave the keys half reverted.
 //! 2. **Write** (`write`). It sends the steps in transactions, each key guarded by the `mod_revision` that was compared (`batch`).
 //!    This phase needs no history. The transactions are not atomic together.
 //!
-//! `plan`, `batch` and the texts of `report` are pure. Memory holds a page of each side, a transaction and the start of the spool.
+//! `plan`, `batch` and the texts of `report` are pure. Memory holds a page of each side, a transaction, the start of the spool,
+//! and the keys that were deleted after the mistake.
 //!
 //! | Failure | Result |
 //! | --- | --- |
@@ -23,6 +24,7 @@ mod backup;
 mod batch;
 mod cluster;
 mod compare;
+mod deletions;
 mod pages;
 mod plan;
 mod report;
@@ -62,7 +64,7 @@ async fn execute(
         None => None,
     };
     let rules = Rules::new(settings, start).map_err(Failure::error)?;
-    let compared = compare::compare(&cluster, backup, settings, &rules, start).await?;
+    let compared = compare::compare(&cluster, globals, backup, settings, &rules, start).await?;
 
     let summary = Summary::new(settings, rules.since, compared.revision, compared.unchanged);
     let mut report = Report::new(summary, is_json, settings.is_verbose);

@@ -34,7 +34,7 @@ pub(super) struct Span {
     pub(super) is_compacted: bool,
 }
 
-pub(super) struct History {
+pub(in crate::commands) struct History {
     pub(super) span: Span,
     sender: WatchSender,
     responses: Streaming<WatchResponse>,
@@ -49,7 +49,7 @@ pub(super) struct History {
 
 impl History {
     /// Starts at revision `first`, or after the last compaction.
-    pub(super) async fn open(
+    pub(in crate::commands) async fn open(
         client: &Client,
         globals: &Globals,
         selection: &Selection,
@@ -127,7 +127,7 @@ impl History {
     }
 
     /// Returns the next events, in order, which may include keys that are not selected. Returns `None` after the last revision.
-    pub(super) async fn next_events(&mut self) -> Result<Option<Vec<Event>>, Failure> {
+    pub(in crate::commands) async fn next_events(&mut self) -> Result<Option<Vec<Event>>, Failure> {
         while !self.is_complete {
             let mut response = self.receive().await?;
             let last = self.span.last;

@@ -5,12 +5,14 @@ use gotext::strconv;
 
 use super::backup::{Backup, other_cluster};
 use super::cluster::Cluster;
+use super::deletions::Deletions;
 use super::pages::{PageError, Pages, Source};
 use super::plan::{Diverged, Pair, Rules, Verdict};
 use super::report::Progress;
 use super::settings::Settings;
 use super::spool::{Spool, Steps};
-use crate::{Failure, terminal};
+use crate::Failure;
+use crate::globals::Globals;
 
 pub(super) struct Compared {
     pub(super) steps: Steps,
@@ -25,6 +27,7 @@ pub(super) struct Compared {
 /// `start` is the cluster's revision at the start of the command.
 pub(super) async fn compare(
     cluster: &Cluster,
+    globals: &Globals,
     backup: Option<Backup>,
     settings: &Settings,
     rules: &Rules,
@@ -34,7 +37,7 @@ pub(super) async fn compare(
     let selection = &settings.selection;
     let mut old = Pages::new(old_source, selection, settings.target);
     let mut now = Pages::new(Source::Cluster(cluster), selection, start);
-    let mut since = Some(Pages::new(Source::Cluster(cluster), selection, rules.since).keys_only());
+    let mut deletions = Deletions::new(cluster, globals, selection, rules.since);
     let mut spool = Spool::new();
     let mut progress = Progress::new();
     let (mut keys, mut writes, mut unchanged) = (0_u64, 0, 0);
@@ -48,9 +51,8 @@ pub(super) async fn compare(
             (None, Some(now)) => Pair::New(now),
             (None, None) => unreachable!("the key is the next one of either side"),
         };
-        let is_deleted_later = matches!(pair, Pair::Old(_))
-            && rules.since < now.revision()
-            && existed(&mut since, &key).await?;
+        let is_deleted_later =
+            matches!(pair, Pair::Old(_)) && deletions.contains(&key, now.revision()).await?;
         let step = rules.decide(pair, is_deleted_later).map_err(|Diverged(key)| {
             let (key, target) = (strconv::quote(&key), settings.target);
             other_cluster(&format!("the two disagree on key {key} at revision {target}"))
@@ -78,23 +80,6 @@ async fn peek_current(now: &mut Pages<'_>) -> Result<Option<Bytes>, Failure> {
         next => next,
     };
     next.map_err(|error| failure(error, revision))
-}
-
-/// Returns true if `key` existed at the revision of `since`. After a compaction that is unknown: warns once, and returns false.
-async fn existed(since: &mut Option<Pages<'_>>, key: &Bytes) -> Result<bool, Failure> {
-    let Some(pages) = since else { return Ok(false) };
-    match pages.contains(key).await {
-        Ok(existed) => Ok(existed),
-        Err(PageError::Compacted) => {
-            terminal::error_line(&format!(
-                "Warning: revision {} has been compacted, so keys that were deleted after it are restored too.",
-                pages.revision()
-            ));
-            *since = None;
-            Ok(false)
-        }
-        Err(PageError::Other(failure)) => Err(failure),
-    }
 }
 
 fn failure(error: PageError, revision: i64) -> Failure {

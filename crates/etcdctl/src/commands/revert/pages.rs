@@ -63,11 +63,6 @@ impl<'a> Pages<'a> {
         }
     }
 
-    pub(super) fn keys_only(mut self) -> Self {
-        self.request.keys_only = true;
-        self
-    }
-
     pub(super) fn revision(&self) -> i64 {
         self.request.revision
     }
@@ -95,17 +90,6 @@ impl<'a> Pages<'a> {
     /// Consumes the key that [`Pages::peek`] has returned, if it is `key`.
     pub(super) fn take(&mut self, key: &Bytes) -> Option<KeyValue> {
         self.page.pop_front_if(|kv| kv.key == key)
-    }
-
-    /// Consumes all keys up to `key`, and returns true if `key` was among them.
-    pub(super) async fn contains(&mut self, key: &Bytes) -> Result<bool, PageError> {
-        while let Some(next) = self.peek().await?.filter(|next| next <= key) {
-            self.page.pop_front();
-            if next == key {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     async fn fetch(&mut self) -> Result<RangeResponse, PageError> {

@@ -100,7 +100,7 @@ impl Rules {
         })
     }
 
-    /// `is_deleted_later` says that a key of [`Pair::Old`] still existed at [`Rules::since`].
+    /// `is_deleted_later` says that a key of [`Pair::Old`] was deleted after [`Rules::since`].
     pub(super) fn decide(&self, pair: Pair, is_deleted_later: bool) -> Result<Step, Diverged> {
         if self.checks_history {
             self.check_history(&pair)?;

@@ -218,6 +218,25 @@ To apply this, replace --dry-run with --keep-changes-after 13.
     }
 }
 
+#[test]
+fn revert_keeps_a_key_absent_that_was_written_again_and_then_deleted_or_expired() {
+    for program in all_servers() {
+        let server = Server::start(&program, &[]);
+        let keys = ["a/deleted", "a/expired", "a/untouched", "c/deleted"];
+        fill(&server.member, 4, keys.map(|key| (key.into(), "old".into())));
+        server.run("del a/ d");
+        let lease = server.grant_lease();
+        server.run(&format!("put a/expired new --lease={lease}"));
+        server.run(&format!("lease revoke {lease}"));
+        for line in ["put a/deleted new", "del a/deleted", "put c/deleted new", "del c/deleted"] {
+            server.run(line);
+        }
+        let parts = ["1 restored", "3 conflict"];
+        check(server.revert(2, "--prefix=c/ --keep-changes-after=3"), 6, &parts);
+        assert_eq!(server.run("get a/ d"), "a/untouched\nold\n", "{program:?}");
+    }
+}
+
 fn restores_many_deleted_keys(program: &Path) {
     // The server's request timeout grows with the election timeout, and the deletion takes seconds on a busy machine.
     let server = Server::start(program, &["--max-txn-ops=2000", NO_ELECTIONS]);

@@ -21,9 +21,12 @@ fn revert_reads_a_compacted_revision_from_a_snapshot_file() {
         server.run("put b x");
         server.run("compaction 5");
         check(server.revert(4, &backup), 1, &["the backup has revisions 1 to 3, not 4"]);
-        let parts =
-            ["40 restored", "1 overwritten", "9 unchanged", "revision 4 has been compacted"];
-        check(server.revert(2, &format!("{backup} --keep-changes-after=4")), 0, &parts);
+        let unknown = ["revision 4 has been compacted, so the keys that were deleted after it"];
+        check(server.revert(2, &format!("{backup} --keep-changes-after=4")), 1, &unknown);
+        assert_eq!(server.revision(), 5);
+        server.run("put b y");
+        let parts = ["40 restored", "1 overwritten", "9 unchanged"];
+        check(server.revert(2, &format!("{backup} --keep-changes-after=5")), 0, &parts);
         assert_eq!(server.content(), before, "{program:?}");
     }
 }
