@@ -36,6 +36,7 @@ mod segment;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod v2_appendix;
 
 pub use catalog::{Catalog, Damage, Object, Problem};
 pub use chain::{Chain, LogSummary};
@@ -52,8 +53,9 @@ pub use retention::{Deletion, Part, Retention};
 pub use scope::Scope;
 pub use segment::{SEGMENT_BYTES_MAX, Segment, SegmentBuilder, encode_entry};
 pub use timeline::{Gap, LOG_UPLOAD_GRACE};
+pub use v2_appendix::V2Appendix;
 
-/// The format version of plain chains, and of the content of every segment.
+/// The format version of plain chains, and of the content of segments.
 const FORMAT: u32 = 1;
 
 /// The format version of compressed chains, which may be encrypted too.
@@ -62,11 +64,14 @@ const FORMAT_ENCODED: u32 = 2;
 /// The format version of continuations, in any encoding.
 const FORMAT_CONTINUED: u32 = 3;
 
+/// The format version of chains and segments with data of the v2 API, in any encoding. A reader that would drop that data refuses them.
+const FORMAT_V2_DATA: u32 = 4;
+
 /// Reasons why an object cannot be encoded or decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Another release wrote the object.
-    #[error("it has archive format {0}, but this release reads formats 1 to 3; use a newer one")]
+    #[error("it has archive format {0}, but this release reads formats 1 to 4; use a newer one")]
     Version(u32),
     /// The content differs from its checksum.
     #[error("checksum mismatch")]

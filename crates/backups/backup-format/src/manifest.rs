@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use sha256::Sha256;
 
 use crate::{
-    Base, Branch, ChainId, Encoding, FORMAT, FORMAT_CONTINUED, FORMAT_ENCODED, FormatError,
-    HistoryIds, Name, Origin, Point, RetentionRules, Time,
+    Base, Branch, ChainId, Encoding, FORMAT, FORMAT_CONTINUED, FORMAT_ENCODED, FORMAT_V2_DATA,
+    FormatError, HistoryIds, Name, Origin, Point, RetentionRules, Time,
 };
 
 /// Largest manifest. Real ones have about 500 bytes.
@@ -67,6 +67,9 @@ pub struct Writer {
     /// Duration of the capture. The chain's time is from its end, and the first state can lack the writes since its start.
     #[serde(default)]
     pub capture_ms: u64,
+    /// Whether the chain's first state has keys, users or roles of the v2 API.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_v2_data: bool,
 }
 
 /// Describes the object of a compressed snapshot, so that it can be verified without a private key.
@@ -159,7 +162,7 @@ impl Manifest {
         }
         let malformed = |error: serde_json::Error| FormatError::Malformed(error.to_string());
         let Versioned { format } = serde_json::from_slice(json).map_err(malformed)?;
-        if !matches!(format, FORMAT | FORMAT_ENCODED | FORMAT_CONTINUED) {
+        if !matches!(format, FORMAT | FORMAT_ENCODED | FORMAT_CONTINUED | FORMAT_V2_DATA) {
             return Err(FormatError::Version(format));
         }
         let document: Document = serde_json::from_slice(json).map_err(malformed)?;
@@ -263,7 +266,16 @@ impl Manifest {
         }
     }
 
+    /// See [`Writer::has_v2_data`]. False for the chains of releases that did not save the v2 store.
+    #[must_use]
+    pub fn has_v2_data(&self) -> bool {
+        self.writer.is_some_and(|writer| writer.has_v2_data)
+    }
+
     fn format(&self) -> u32 {
+        if self.has_v2_data() {
+            return FORMAT_V2_DATA;
+        }
         match (self.base, &self.stored) {
             (Some(_), _) => FORMAT_CONTINUED,
             (None, Some(_)) => FORMAT_ENCODED,

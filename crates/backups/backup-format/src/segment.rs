@@ -9,7 +9,7 @@
 use bytes::{Buf as _, BufMut as _, Bytes, TryGetError};
 use raft::{Entry, EntryKind, LogIndex, Term};
 
-use crate::{ChainId, FORMAT, FormatError, Point, SegmentName, Time};
+use crate::{ChainId, FORMAT, FORMAT_V2_DATA, FormatError, Point, SegmentName, Time};
 
 /// Largest segment: far above a full segment plus the largest request that a cluster can replicate in practice.
 pub const SEGMENT_BYTES_MAX: usize = 256 << 20;
@@ -71,6 +71,13 @@ impl SegmentBuilder {
         encode_entry(entry, &mut self.buffer)?;
         self.last_index = found;
         Ok(())
+    }
+
+    /// Records that the last pushed entry is a write of the v2 API, which raises the format of the current segment.
+    pub fn mark_v2_write(&mut self) {
+        if let Some(format) = self.buffer.get_mut(MAGIC.len()..MAGIC.len() + size_of::<u32>()) {
+            format.copy_from_slice(&FORMAT_V2_DATA.to_le_bytes());
+        }
     }
 
     /// Records the time and the revision after the last pushed entry. A mark for another index is ignored, and so is a second
@@ -215,7 +222,7 @@ fn checked_body(mut bytes: Bytes) -> Result<Bytes, FormatError> {
     }
     bytes.try_copy_to_slice(&mut [0; MAGIC.len()])?;
     match bytes.try_get_u32_le()? {
-        FORMAT => Ok(bytes),
+        FORMAT | FORMAT_V2_DATA => Ok(bytes),
         other => Err(FormatError::Version(other)),
     }
 }

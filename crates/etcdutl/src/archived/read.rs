@@ -39,11 +39,24 @@ impl Archive {
             let message = "changes of users, roles and authentication after this state may be missing; check 'etcdctl auth status' and 'etcdctl user list'";
             log::warn(CALLER, message, &[("state", text(&replay.point().to_string()))]);
         }
+        let is_v2_used = self.catalog.chains.iter().any(|chain| {
+            chain.manifest.cluster_id == plan.manifest.cluster_id && chain.manifest.has_v2_data()
+        });
+        if replay.lacks_v2_data(is_v2_used) {
+            let message = "the keys and users of the v2 API are NOT restored, because retcd 0.5 or earlier took this backup; v2 authentication is off";
+            log::warn(CALLER, message, &[("chain", text(&plan.manifest.chain.to_string()))]);
+        }
         let point = replay.finish().map_err(Failure::error)?;
-        if was_full && let Err(error) = defragment(dir) {
-            let message =
-                "the cluster had reached its quota; run 'etcdctl defrag' before the first write";
-            log::warn(CALLER, message, &[("error", text(&error))]);
+        if was_full {
+            // A defragmentation copies only the database.
+            let v2 = bootstrap::take_v2_store(dir).map_err(Failure::error)?;
+            if let Err(error) = defragment(dir) {
+                let message = "the cluster had reached its quota; run 'etcdctl defrag' before the first write";
+                log::warn(CALLER, message, &[("error", text(&error))]);
+            }
+            if let Some(store) = &v2 {
+                bootstrap::append_v2_store(dir, store).map_err(Failure::error)?;
+            }
         }
         Ok(point)
     }

@@ -1,7 +1,9 @@
-//! The start of a chain: a commit of the database, or the entries of a continuation. It is read in chunks, and ends with their SHA-256.
+//! The start of a chain: a commit of the database with the v2 store, or the entries of a continuation. It is read in chunks, and ends with their SHA-256.
 
 use backend::schema::meta;
-use backup_format::{Base, ChainId, HistoryIds, Manifest, Origin, Point, Time, Writer};
+use backup_format::{Base, ChainId, HistoryIds, Manifest, Origin, Point, Time, V2Appendix, Writer};
+use bytes::Bytes;
+use machine::V2Copy;
 use sha256::Sha256;
 
 use super::Settings;
@@ -26,7 +28,8 @@ pub struct Capture {
 
 #[derive(Debug)]
 enum Content {
-    Database(Box<backend::Snapshot>),
+    /// The database, and the [`V2Appendix`] after it, which may be empty.
+    Database(Box<backend::Snapshot>, Bytes),
     Entries(Box<Backlog>),
 }
 
@@ -45,8 +48,27 @@ impl Capture {
             origin: Origin::default(),
             term: meta::term(view)?,
             writer: Writer::default(),
-            content: Content::Database(Box::new(view.checked_snapshot())),
+            content: Content::Database(Box::new(view.checked_snapshot()), Bytes::new()),
         })
+    }
+
+    /// Adds the v2 store, if the member has one. A store without data of clients is saved too: later writes depend on its index.
+    ///
+    /// # Errors
+    /// The store is not at the database's last entry, because the member has just found its database damaged.
+    pub fn with_v2(mut self, v2: Option<V2Copy>) -> Result<Self, String> {
+        let Some(V2Copy { index, document, has_client_data }) = v2 else { return Ok(self) };
+        if index != self.point.index {
+            return Err(format!(
+                "the v2 store is at entry {index}, but the database is at entry {}",
+                self.point.index
+            ));
+        }
+        self.writer.has_v2_data = has_client_data;
+        if let Content::Database(_, appendix) = &mut self.content {
+            *appendix = V2Appendix::encode(index, &document).into();
+        }
+        Ok(self)
     }
 
     /// Prepares a chain with a log. With a base, the entries since then replace the database. Reads the WAL, and blocks.
@@ -104,11 +126,11 @@ pub struct Chunks {
 }
 
 impl Chunks {
-    /// Returns the size of the database's unread part. That of entries is unknown.
+    /// Returns the unread size of the database and the v2 store. That of entries is unknown.
     #[must_use]
     pub fn remaining_bytes(&self) -> u64 {
-        if let Some((Content::Database(database), _)) = &self.rest {
-            database.remaining_bytes()
+        if let Some((Content::Database(database, appendix), _)) = &self.rest {
+            database.remaining_bytes() + appendix.len() as u64
         } else {
             0
         }
@@ -121,7 +143,13 @@ impl Iterator for Chunks {
     fn next(&mut self) -> Option<Self::Item> {
         let (mut content, mut hash) = self.rest.take()?;
         let read = match &mut content {
-            Content::Database(database) => {
+            Content::Database(database, appendix)
+                if database.remaining_bytes() == 0 && !appendix.is_empty() =>
+            {
+                let len = appendix.len().min(CHUNK_BYTES);
+                Ok(Some(appendix.split_to(len).to_vec()))
+            }
+            Content::Database(database, _) => {
                 let mut chunk = vec![
                     0;
                     usize::try_from(database.remaining_bytes())

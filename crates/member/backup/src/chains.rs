@@ -78,6 +78,9 @@ impl Chain {
             builder.push(entry)?;
             if entry.kind == raft::EntryKind::Normal && !entry.data.is_empty() {
                 self.last_request = Some(entry.clone());
+                if machine::is_v2_write(&entry.data) {
+                    builder.mark_v2_write();
+                }
             }
             if std::mem::replace(&mut self.term, entry.term.0) != entry.term.0 {
                 let name = Name::Term(self.id, entry.index.0, entry.term.0);

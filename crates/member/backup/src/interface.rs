@@ -70,6 +70,8 @@ pub struct Survey {
     pub catalog: Catalog,
     /// The member's state after the listing and a read index.
     pub current: Point,
+    /// Whether the member has keys, users or roles of the v2 API.
+    pub has_v2_data: bool,
     /// The other members.
     pub peers: Vec<Peer>,
     /// Whether a voter has not responded.
@@ -85,7 +87,7 @@ pub enum Action {
     AskPeers,
     /// List the store, confirm a read index, and ask the other members, in this order.
     Survey,
-    /// Confirm a read index, commit the database, and call [`Capture::new`]. With log archiving, also call [`Capture::with_log`].
+    /// Confirm a read index, commit the database, and call [`Capture::new`] and [`Capture::with_v2`]. With log archiving, also call [`Capture::with_log`].
     Capture(Option<Base>),
     /// Save [`Backups::state`], call [`Capture::open`], upload the content, read it back, and write its manifest. A folder must
     /// still have this marker. Without one, write the marker of the new chain.

@@ -92,7 +92,7 @@ pub(super) enum Decision {
 /// 1. An empty cluster does not start to write to a store whose backups have keys.
 /// 2. If the log should be archived and no member does that, continue it from its end, if possible.
 /// 3. Take a full backup if one is forced, [needed now](needs_backup_now) or [due](time_until_backup),
-///    or if this member has to start the log and so needs a new chain.
+///    if a restore [would lack the v2 data](lacks_v2_data), or if this member has to start the log and so needs a new chain.
 /// 4. Close a gap in the log.
 /// 5. Wait until the next full backup is due.
 ///
@@ -138,7 +138,8 @@ pub(super) fn decide(
     let peer_wrote_newest =
         own.last().is_some_and(|newest| newest.manifest.member_id != settings.member_id);
     let is_standby = !is_archiver && peer_archives && last.is_some() && peer_wrote_newest;
-    let due_in = if is_forced || needs_backup_now(settings, survey, own, live) {
+    let lacks_v2 = lacks_v2_data(survey, own);
+    let due_in = if is_forced || lacks_v2 || needs_backup_now(settings, survey, own, live) {
         Duration::ZERO
     } else {
         time_until_backup(settings, backup_age(situation, survey, last), is_standby)
@@ -147,8 +148,9 @@ pub(super) fn decide(
         if may_defer && deferred_for < DEFERRAL_MAX {
             return Decision::Defer;
         }
-        // An operator may ask for a backup because the last one is damaged, so the log has to follow the new one.
-        let with_log = wants_log && (is_archiver || !peer_archives || is_forced);
+        // An operator may ask for a backup because the last one is damaged, so the log has to follow the new one. So it does if the
+        // last one lacks the v2 data.
+        let with_log = wants_log && (is_archiver || !peer_archives || is_forced || lacks_v2);
         return Decision::BackUp { with_log, prunes: with_log || !is_standby };
     }
     debug_assert!(!is_forced, "a forced backup never waits for the schedule");
@@ -234,6 +236,18 @@ fn needs_backup_now(
         return true;
     }
     needs_link(own) || live.is_some_and(|live| is_outdated(settings, survey, own, live))
+}
+
+/// Returns true if the cluster has v2 data, and the chain that began last is based on a full backup without any.
+///
+/// For example, release 0.5.0 took that backup an hour before the upgrade. It saved no v2 store, so no log after it can restore one.
+fn lacks_v2_data(survey: &Survey, own: &[&Chain]) -> bool {
+    let starts = own.iter().map(|chain| {
+        let backup = survey.catalog.ancestry(chain.id()).last();
+        (chain.start().index, backup.is_some_and(Manifest::has_v2_data))
+    });
+    // At the same index, the chain with v2 data is the maximum. So a new backup ends this state, whatever the clocks say.
+    survey.has_v2_data && starts.max().is_some_and(|(_, has_v2_data)| !has_v2_data)
 }
 
 /// Returns true if the cluster's chains look like those of several clusters, and a new manifest would connect them.

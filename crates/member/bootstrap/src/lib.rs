@@ -50,6 +50,7 @@ mod restart;
 mod restore;
 mod same_cluster;
 mod saved;
+mod saved_v2;
 mod standalone;
 mod target;
 #[cfg(test)]
@@ -87,6 +88,7 @@ pub use restore::{
     RestoreError, RestoreOptions, Restored, restore, restore_in_place, restore_stream,
 };
 pub use saved::{FileReader, check_hash, check_saved, has_bolt_magic, open_saved};
+pub use saved_v2::{append_v2_store, take_v2_store};
 pub use standalone::Forced;
 pub use target::{RestoreTarget, UNFINISHED, check_restore_finished, is_free, is_wal_free};
 pub use v2_content::{V2Content, find_v2_content};

@@ -17,7 +17,10 @@
 //! | shortest TTL of a lease | The default. A member raises shorter TTLs to its own minimum when it starts. |
 //! | storing lease checkpoints (3.5) | On if the backup has a stored checkpoint, which a later renewal must be able to clear. |
 //!
-//! The lessor is never promoted, so no lease expires: expirations are entries. Keys of the v2 API are not in the database.
+//! The lessor is never promoted, so no lease expires: expirations are entries.
+//!
+//! The v2 store follows the database in the backup and in the result (`saved_v2`). Backups of release 0.5.0 and earlier have none. Their v2
+//! writes are then dropped: without the earlier users and roles, the later keys would be open to all clients.
 //!
 //! Memory holds the key index, as in a member, one segment, and about 32 MiB of uncommitted rows. Commits are not synced, and after
 //! a failure the database is of no use.
@@ -31,10 +34,12 @@ use machine::{Committed, Effect, Machine, Payload, Quota, Version};
 use proto::etcdserverpb::AlarmType;
 use proto::raftpb;
 use raft::EntryKind;
+use v2store::Store;
 use vfs::Dir;
 
 use crate::RestoreError;
 use crate::saved::open_saved;
+use crate::saved_v2::{append_v2_store, take_v2_store};
 
 /// Rows are committed when they take this much memory. Large commits rewrite fewer branch pages.
 const COMMIT_BYTES: u64 = 32 << 20;
@@ -44,7 +49,12 @@ const COMPACTION_ROWS: usize = 10_000;
 /// A replay in progress.
 #[derive(Debug)]
 pub struct Replay {
+    dir: Arc<dyn Dir>,
     machine: Machine,
+    /// The backup's v2 store, with the entries so far. The machine's own store lacks the earlier data, and the conf changes.
+    v2: Option<Store>,
+    /// Whether the log has a v2 write, although the backup has no v2 store.
+    drops_v2_writes: bool,
     plan: Plan,
     point: Point,
     /// Whether an entry was applied under a NOSPACE alarm.
@@ -134,6 +144,7 @@ impl Replay {
         else {
             return Err(ReplayError::Version { version: manifest.version.clone() });
         };
+        let v2 = take_v2_store(dir)?;
         let writer = open_saved(dir)?;
         let mut persists_checkpoints = false;
         for lease in lease::all(&writer.view())? {
@@ -153,7 +164,10 @@ impl Replay {
             return Err(ReplayError::Manifest { index, revision, expected: point });
         }
         let mut replay = Self {
+            dir: Arc::clone(dir),
             machine,
+            v2,
+            drops_v2_writes: false,
             plan: plan.clone(),
             point,
             was_full: false,
@@ -203,6 +217,13 @@ impl Replay {
     pub fn may_lack_auth_changes(&self) -> bool {
         self.skips_auth_request
             || (matches!(self.plan.target, Target::Revision(_)) && !self.has_passed_revision)
+    }
+
+    /// Returns true if the cluster had v2 data that the result lacks, because the full backup has no v2 store. `is_v2_used` says that
+    /// other backups of the cluster have v2 data.
+    #[must_use]
+    pub fn lacks_v2_data(&self, is_v2_used: bool) -> bool {
+        self.v2.is_none() && self.machine.v2().is_some() && (self.drops_v2_writes || is_v2_used)
     }
 
     fn apply_marked(
@@ -259,7 +280,7 @@ impl Replay {
         &self.machine
     }
 
-    /// Commits and closes the database, which has no hash at its end. The file is not synced.
+    /// Commits and closes the database, and appends the v2 store, but no hash. The file is not synced.
     ///
     /// # Errors
     /// The target was not reached, or the database cannot be written.
@@ -275,6 +296,10 @@ impl Replay {
         }
         if !self.has_passed_revision {
             self.complete()?;
+        }
+        drop(self.machine);
+        if let Some(store) = &self.v2 {
+            append_v2_store(&self.dir, store)?;
         }
         Ok(self.point)
     }
@@ -307,6 +332,19 @@ impl Replay {
             if let Effect::Compact(compaction) = effect {
                 self.compact(compaction)?;
             }
+        }
+        self.apply_to_v2(entry)
+    }
+
+    fn apply_to_v2(&mut self, entry: &raft::Entry) -> Result<(), ReplayError> {
+        if self.machine.v2().is_none() {
+            // The members have dropped their v2 stores in the upgrade to 3.6.
+            self.v2 = None;
+        } else if let Some(store) = &mut self.v2 {
+            let committed = Committed::from_entry(raft::codec::entry_to_proto(entry))?;
+            machine::replay_on_v2(store, committed)?;
+        } else if entry.kind == EntryKind::Normal {
+            self.drops_v2_writes |= machine::is_v2_write(&entry.data);
         }
         Ok(())
     }

@@ -6,7 +6,7 @@
 //!
 //! Each member of the new cluster is restored from the same file. All get the same log, which adds the members and is committed
 //! in term 1, and a raft snapshot after it. So they agree from the start, and none has to send its database to the others. Keys,
-//! leases, users, roles and alarms stay as they were.
+//! leases, users, roles and alarms stay as they were. If the file has a v2 store (`saved_v2`), its data goes into the raft snapshot.
 //!
 //! `saved` reads the file. `target` makes sure that a restore that fails or is killed leaves no member without data.
 //!
@@ -28,11 +28,13 @@ use machine::membership::{Membership, document};
 use prost::Message as _;
 use proto::etcdserverpb::Metadata;
 use proto::{raftpb, walpb};
+use v2store::Store;
 use vfs::{Dir, File, OpenMode};
 use wal::{Batch, Wal};
 
 use crate::FoundingOptions;
 use crate::saved::{FileReader, HASH_BYTES, check_is_etcd, copy_database};
+use crate::saved_v2::take_v2_store;
 use crate::target::{Building, RestoreTarget, create_member, io_error, is_free};
 
 /// Options for [`restore`].
@@ -250,11 +252,13 @@ fn build(
 ) -> Result<Restored, RestoreError> {
     // Opening the copy for writing would turn an empty file into a new database, and add etcd's buckets to any other.
     check_is_etcd(&dirs.snap, backend::DB_FILE)?;
+    let v2 = take_v2_store(&dirs.snap)?;
 
     let founding_log = FoundingLog::new(&founding, options.version);
     let Rewritten { revisions, old_members } =
         rewrite_rows(&dirs.snap, &founding, &founding_log, options.revision_bump)?;
-    wal::snap::save(&dirs.snap, &founding_log.snapshot(&founding))?;
+    let document = first_document(&founding, v2, options.revision_bump)?;
+    wal::snap::save(&dirs.snap, &founding_log.snapshot(document))?;
     let metadata = Metadata { node_id: member_id, cluster_id: founding.cluster_id.0 };
     founding_log.write_log(&dirs.wal_parent, &dirs.wal_name, &metadata, &options.wal)?;
     if let Some(state) = &options.backup_state {
@@ -266,6 +270,22 @@ fn build(
         ))?;
     }
     Ok(Restored { founding, member_id, revisions, old_members })
+}
+
+/// Returns the document of the new cluster's raft snapshot. The index of the v2 store grows like the revision, and for the same reason.
+fn first_document(
+    founding: &Founding,
+    v2: Option<Store>,
+    revision_bump: i64,
+) -> Result<Vec<u8>, RestoreError> {
+    let membership = Membership::of(founding.members.iter().cloned());
+    let Some(mut store) = v2.filter(Store::has_client_data) else {
+        return Ok(document::encode(&membership));
+    };
+    if revision_bump > 0 {
+        store.skip_indexes(revision_bump.unsigned_abs());
+    }
+    Ok(document::encode_restored(store, &membership)?)
 }
 
 /// See [`Restored`].
@@ -345,11 +365,10 @@ impl FoundingLog {
     }
 
     /// The raft snapshot after the last entry.
-    fn snapshot(&self, founding: &Founding) -> raftpb::Snapshot {
+    fn snapshot(&self, document: Vec<u8>) -> raftpb::Snapshot {
         let Consistent { index, term } = self.last;
-        let membership = Membership::of(founding.members.iter().cloned());
         raftpb::Snapshot {
-            data: Some(document::encode(&membership).into()),
+            data: Some(document.into()),
             metadata: raftpb::SnapshotMetadata { conf_state: self.conf_state.clone(), index, term },
         }
     }

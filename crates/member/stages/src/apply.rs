@@ -28,7 +28,7 @@ mod space_alarms;
 mod tests;
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,7 +39,7 @@ use raft::{LogIndex, Term};
 use raft_driver::Input;
 use vfs::Dir;
 
-use crate::commit::{AfterCommit, Job, Refused};
+use crate::commit::{AfterCommit, CommittedState, Job, Refused};
 use crate::defrag::{DefragPolicy, Scheduler, Stepped};
 use crate::pace::Pace;
 use crate::{Environment, Volumes, compaction};
@@ -83,6 +83,8 @@ pub enum Request<W> {
     RaiseSpaceAlarm,
     /// Commit everything that is applied by now.
     Commit(W),
+    /// Commit, and put that state into the slot. A later [`Request::Commit`] is answered after that.
+    Capture(Arc<OnceLock<CommittedState>>),
     /// Take a raft snapshot, unless the last one is above this index.
     SnapshotAbove(LogIndex),
     /// Defragment the database.
@@ -418,6 +420,7 @@ impl<W> ApplyStage<W> {
             }
             Request::RaiseSpaceAlarm => self.raise_space_alarm(env, output),
             Request::Commit(waiter) => self.after_commit.push(AfterCommit::Answer(waiter)),
+            Request::Capture(slot) => self.after_commit.push(AfterCommit::Capture(slot, None)),
             Request::SnapshotAbove(index) => {
                 self.is_snapshot_wanted |= self.last_snapshot <= index.0
             }

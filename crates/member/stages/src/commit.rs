@@ -7,10 +7,11 @@
 //! A commit or a raft snapshot that finds no [space](crate::space) changes nothing, and the apply stage repeats it later. A commit
 //! that finds a damaged page comes back too. Any other error ends the committer, and with it the member, except that of a defragmentation that failed before it changed anything.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use backend::CommitJob;
+use machine::V2Copy;
 use proto::{raftpb, walpb};
 use raft::{LogIndex, Message};
 use vfs::Dir;
@@ -44,6 +45,17 @@ pub enum AfterCommit<W> {
     Answer(W),
     /// Members are too far behind: send them the state of the commit, with these messages.
     SendState(Vec<Message>, raftpb::Snapshot),
+    /// Put the state of the commit into the slot. The apply stage adds the v2 store when it takes the commit.
+    Capture(Arc<OnceLock<CommittedState>>, Option<V2Copy>),
+}
+
+/// The database and the v2 store after the same entry, for a backup.
+#[derive(Debug, Clone)]
+pub struct CommittedState {
+    /// The committed database. The view pins its pages.
+    pub database: backend::View,
+    /// `None` from 3.6 on.
+    pub v2: Option<V2Copy>,
 }
 
 /// A commit that has found no space, or a damaged page.
@@ -172,6 +184,10 @@ impl Committer {
             AfterCommit::Answer(waiter) => effects.push(Effect::Answer(waiter, Ok(()))),
             AfterCommit::SendState(receivers, state) => {
                 self.send_state(receivers, state, effects);
+            }
+            AfterCommit::Capture(slot, v2) => {
+                let database = self.backend.view().committed();
+                slot.get_or_init(|| CommittedState { database, v2 });
             }
         }
         Ok(())

@@ -61,7 +61,7 @@ pub fn v2_request(entry: Committed) -> Result<Option<Box<Request>>, Fatal> {
 }
 
 /// Returns the request in an entry, if it has one.
-fn request_of(entry: Committed) -> Result<Option<Op>, Fatal> {
+pub(crate) fn request_of(entry: Committed) -> Result<Option<Op>, Fatal> {
     Ok(match entry.payload {
         Payload::Empty | Payload::ConfChange(_) => None,
         Payload::Request(request) => request.request.clone(),

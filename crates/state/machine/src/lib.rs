@@ -51,6 +51,7 @@ mod rules;
 mod storage;
 mod suspension;
 pub mod v2;
+mod v2_copy;
 
 pub use alarms::{Alarms, Restriction, alarm_name};
 pub use apply::{PasswordHasher, ResponseMeter, StorageMigration, version_set_by, with_hash};
@@ -69,6 +70,7 @@ pub use quota::Quota;
 pub use rules::mvcc_rules;
 pub use storage::{OLDEST_STORAGE, put_storage_version, storage_version};
 pub use v2::{SharedV2, V2Outcome};
+pub use v2_copy::{V2Copy, is_v2_write, replay_on_v2};
 pub use versions::Version;
 
 /// Parses a stored cluster version.

@@ -97,7 +97,7 @@ impl SharedV2 {
 }
 
 /// The membership is checked before it changes, so the store refuses such a change only if it was damaged before.
-fn warn_of(changed: Result<(), v2store::Error>) {
+pub(crate) fn warn_of(changed: Result<(), v2store::Error>) {
     if let Err(error) = changed {
         tracing::error!(error = %error, "the v2 store differs from the membership");
     }

@@ -8,7 +8,7 @@ use crate::stats::Kind;
 use crate::tree::{Content, Node};
 use crate::watchers::{History, Hub};
 use crate::{
-    Action, CLUSTER, Code, DEPTH_MAX, Error, Event, KEYS, NodeView, Stats, Taken, WatchId,
+    AUTH, Action, CLUSTER, Code, DEPTH_MAX, Error, Event, KEYS, NodeView, Stats, Taken, WatchId,
     WatchRange, path,
 };
 
@@ -114,6 +114,22 @@ impl Store {
     #[must_use]
     pub fn stats(&self) -> Stats {
         Stats { watchers: self.hub.count(), ..self.stats.clone() }
+    }
+
+    /// Whether there are keys, directories, users or roles of clients. The empty directories for users and roles do not count. The cost
+    /// does not depend on the number of keys.
+    #[must_use]
+    pub fn has_client_data(&self) -> bool {
+        let has_children = |node: &Node| node.children().is_some_and(|nodes| !nodes.is_empty());
+        let auth = self.find(AUTH).ok().and_then(Node::children);
+        self.find(KEYS).is_ok_and(has_children)
+            || auth.is_some_and(|directories| directories.values().any(has_children))
+    }
+
+    /// Raises the index and forgets the history. After the next change, a watch from an earlier index fails.
+    pub fn skip_indexes(&mut self, count: u64) {
+        self.index = self.index.saturating_add(count);
+        self.hub.history = History::default();
     }
 
     /// Whether there are nodes that expire.

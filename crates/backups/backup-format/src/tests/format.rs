@@ -141,7 +141,7 @@ fn damaged_or_surplus_history_ids_are_ignored() {
 
 #[test]
 fn newer_formats_and_oversized_manifests_are_refused_and_new_fields_are_ignored() {
-    assert_eq!(Manifest::decode(br#"{"format": 4}"#), Err(FormatError::Version(4)));
+    assert_eq!(Manifest::decode(br#"{"format": 5}"#), Err(FormatError::Version(5)));
     let large = vec![b' '; MANIFEST_BYTES_MAX + 1];
     assert_eq!(Manifest::decode(&large), Err(FormatError::TooLarge(MANIFEST_BYTES_MAX)));
     let (manifest, _) = backup(1, point(5, 2, 0));
@@ -152,6 +152,27 @@ fn newer_formats_and_oversized_manifests_are_refused_and_new_fields_are_ignored(
     let mut body = segment[..segment.len() - 4].to_vec();
     body[8] = 2;
     assert_eq!(Segment::decode(&name, with_checksum(&body)), Err(FormatError::Version(2)));
+}
+
+#[test]
+fn only_objects_with_v2_data_have_format_4() {
+    for (has_v2_data, format) in [(false, 1_u8), (true, 4)] {
+        let writer = Some(Writer { has_v2_data, ..Writer::default() });
+        let manifest = Manifest { writer, ..backup(1, point(5, 2, 0)).0 };
+        let json = String::from_utf8(manifest.encode()).unwrap();
+        assert!(json.contains(&format!("\"format\": {format},")), "{json}");
+        assert_eq!(json.contains("has_v2_data"), has_v2_data);
+        assert_eq!(Manifest::decode(json.as_bytes()).as_ref(), Ok(&manifest));
+
+        let mut builder = SegmentBuilder::new(manifest.chain, manifest.point);
+        builder.push(&entry(6, b"")).unwrap();
+        if has_v2_data {
+            builder.mark_v2_write();
+        }
+        let (name, segment) = builder.finish(at(10), 2).unwrap();
+        assert_eq!(segment[8], format);
+        assert_eq!(Segment::decode(&name, segment).unwrap().entries.len(), 1);
+    }
 }
 
 #[test]

@@ -204,7 +204,9 @@ impl<W> ApplyStage<W> {
             match after {
                 AfterCommit::SaveSnapshot(_) => self.is_snapshot_wanted = true,
                 AfterCommit::SendState(receivers, _) => self.receivers.extend(receivers),
-                AfterCommit::Installed(_) | AfterCommit::Answer(_) => self.after_commit.push(after),
+                AfterCommit::Installed(_) | AfterCommit::Answer(_) | AfterCommit::Capture(..) => {
+                    self.after_commit.push(after)
+                }
             }
         }
         self.defrag.commit_refused();

@@ -218,6 +218,11 @@ impl<W> ApplyStage<W> {
             self.disk_space.snapshot_taken(file_bytes(state));
             then.push(AfterCommit::SaveSnapshot(state.clone()));
         }
+        for after in &mut self.after_commit {
+            if let AfterCommit::Capture(_, v2) = after {
+                *v2 = self.machine.copy_v2();
+            }
+        }
         then.append(&mut self.after_commit);
         if let Some(state) = state
             && !self.receivers.is_empty()

@@ -1,6 +1,6 @@
 //! Proposes requests and waits for their outcome, confirms linearizable reads, and transfers leadership.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use proto::etcdserverpb::internal_raft_request::Request as Op;
 use proto::etcdserverpb::{InternalRaftRequest, RequestHeader};
 use raft_driver::Input;
 use stages::apply::Request;
+use stages::commit::CommittedState;
 use tokio::sync::SemaphorePermit;
 
 use super::proposal_timeout::LeaderView;
@@ -475,6 +476,14 @@ impl RaftNode {
             leadership.changed().await.map_err(|_| Refusal::Stopped)?;
         }
         Ok(())
+    }
+
+    /// Like [`Self::commit`], and returns the state of one commit.
+    pub(crate) async fn capture(&self) -> Result<CommittedState, Refusal> {
+        let slot = Arc::new(OnceLock::new());
+        self.pipeline.node.send_all([Request::Capture(Arc::clone(&slot)).into()]);
+        self.commit().await?;
+        slot.get().cloned().ok_or(Refusal::Stopped)
     }
 
     /// Waits for a commit of everything that is applied by now. Fails if the volume has no space for it.

@@ -110,11 +110,20 @@ pub fn replay_conf_change(
     // The limit on learners was a flag, so only the database tells whether it refused one.
     let rows = applied_to.map(RecordedMembership::load).transpose()?;
     let had_room = rows.is_none_or(|rows| rows.was_added(change.node_id));
-    let rules = ConfChangeRules::New { learners_max: if had_room { usize::MAX } else { 0 } };
+    replay_change(store, change, if had_room { usize::MAX } else { 0 })
+}
 
+/// Like [`replay_conf_change`], for a known limit on learners.
+pub(crate) fn replay_change(
+    store: &mut Store,
+    change: &ConfChange,
+    learners_max: usize,
+) -> Result<(), OpenError> {
+    let rules = ConfChangeRules::New { learners_max };
     let mut membership = membership_of(store)?;
     let change = Change::decode(change).map_err(OpenError::Document)?;
-    if membership.validate(&change, &rules).is_err() {
+    let removes_last_voter = matches!(change, Change::Remove(id) if membership.voters() == [id]);
+    if removes_last_voter || membership.validate(&change, &rules).is_err() {
         return Ok(());
     }
     let change = membership.change(change, &rules, None);
@@ -215,8 +224,21 @@ pub fn has_v2_content(bytes: &[u8]) -> Result<bool, OpenError> {
 /// # Errors
 /// [`OpenError::Document`] if it is malformed.
 pub fn replace_members(bytes: &[u8], members: &Membership) -> Result<Vec<u8>, OpenError> {
-    let mut store = load(bytes)?;
-    for path in [MEMBERS, REMOVED] {
+    replace(load(bytes)?, &[MEMBERS, REMOVED], members)
+}
+
+/// Encodes the first document of a restored cluster: its members, and the keys, users and roles in `store`. The cluster decides on its
+/// version again.
+///
+/// # Errors
+/// [`OpenError::Document`] if the store has a key in the place of a directory of the membership.
+pub fn encode_restored(store: Store, members: &Membership) -> Result<Vec<u8>, OpenError> {
+    replace(store, &[MEMBERS, REMOVED, CLUSTER_VERSION], members)
+}
+
+/// Deletes these paths, adds the members, and encodes the store.
+fn replace(mut store: Store, paths: &[&str], members: &Membership) -> Result<Vec<u8>, OpenError> {
+    for path in paths {
         match store.delete(path, true, true, NOW) {
             Err(error) if error.code != v2store::Code::KeyNotFound => {
                 return Err(OpenError::Document(error.to_string()));

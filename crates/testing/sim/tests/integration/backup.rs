@@ -459,6 +459,7 @@ impl World {
                 Event::Surveyed(Ok(Survey {
                     catalog,
                     current,
+                    has_v2_data: false,
                     has_silent_voter: peers.len() < 2,
                     peers,
                     random,

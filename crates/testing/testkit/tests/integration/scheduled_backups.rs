@@ -16,7 +16,7 @@ use testkit::member::{self, Member, Options};
 use testkit::programs::{self, Programs};
 use testkit::s3::S3Server;
 
-use crate::http::get;
+use crate::http::{get, send};
 
 const SUCCESSES: &str = "retcd_backup_successes_total";
 const FAILURES: &str = "retcd_backup_failures_total{operation=\"backup\"}";
@@ -697,4 +697,106 @@ fn recover_points_to_later_backups_and_doctor_does_not_advise_to_delete_them() {
     fs::remove_dir_all(&site.url).unwrap();
     fs::write(&site.url, "").unwrap();
     assert!(etcdutl(&without_wal).contains("First look"));
+}
+
+/// The header for the v2 user `root` with the password `pw`.
+const V2_ROOT: &str = "Authorization: Basic cm9vdDpwdw==\r\n";
+
+/// Sends a request to the v2 keys as root, checks that it succeeds, and returns its node.
+#[track_caller]
+fn v2_node(member: &Member, request: &str, form: &str) -> serde_json::Value {
+    let headers = format!("{V2_ROOT}Content-Type: application/x-www-form-urlencoded\r\n");
+    let (code, body) = send(&member.endpoint(), request, &headers, form);
+    assert!(matches!(code, 200 | 201), "{request}: {code} {body}");
+    serde_json::from_str::<serde_json::Value>(&body).unwrap()["node"].take()
+}
+
+#[test]
+fn restore_has_the_v2_keys_and_login_of_the_backup_and_of_the_log() {
+    let site = Site::new();
+    let v2 = ["--enable-v2", "--bcrypt-cost=4"];
+    let member = site.start("old", &[v2[0], v2[1], "--backup-log", "--backup-log-interval=100ms"]);
+    let archive = |revision: f64| {
+        site.etcdctl(&member, "put k v");
+        reach(&member, ARCHIVED, revision);
+    };
+    reach(&member, ACTIVE, 1.0);
+    // Only the log has this key at revision 2.
+    v2_node(&member, "PUT /v2/keys/early", "value=1");
+    archive(2.0);
+    let at_2 = site.folder.path().join("at-2.db").display().to_string();
+    let etcdutl = site.ours.etcdutl.as_deref().unwrap();
+    site.run(etcdutl, &format!("snapshot export {} {at_2} --to-revision 2", site.url));
+
+    let guest = r#"{"role":"guest","revoke":{"kv":{"read":["/*"],"write":["/*"]}}}"#;
+    for (path, body) in [
+        ("users/root", r#"{"user":"root","password":"pw"}"#),
+        ("enable", ""),
+        ("roles/guest", guest),
+    ] {
+        let headers = format!("{V2_ROOT}Content-Type: application/json\r\n");
+        let (code, text) =
+            send(&member.endpoint(), &format!("PUT /v2/auth/{path}"), &headers, body);
+        assert!(matches!(code, 200 | 201), "{path}: {code} {text}");
+    }
+    site.etcdctl(&member, "snapshot create");
+    // The first learner advances the v2 index, on which the condition and the in-order key depend. The second one is refused.
+    site.etcdctl(&member, "member add one --learner --peer-urls http://127.0.0.1:1");
+    let second = r#"{"peerURLs":["http://127.0.0.1:2"],"isLearner":true}"#;
+    assert_ne!(send(&member.endpoint(), "POST /v3/cluster/member/add", "", second).0, 200);
+    let index = v2_node(&member, "PUT /v2/keys/late", "value=1")["modifiedIndex"].take();
+    v2_node(&member, &format!("PUT /v2/keys/late?prevIndex={index}"), "value=2");
+    v2_node(&member, "POST /v2/keys/queue", "value=3");
+    v2_node(&member, "DELETE /v2/keys/early", "");
+    archive(3.0);
+    let all = "GET /v2/keys/?recursive=true&sorted=true";
+    let expected = v2_node(&member, all, "");
+    stop(member);
+
+    let restore = |name: &str, source: &str| {
+        let data = site.folder.path().join(name);
+        let line = format!(
+            "snapshot restore {source} --data-dir {} --name m1 --initial-cluster m1=http://127.0.0.1:2380 \
+             --initial-advertise-peer-urls http://127.0.0.1:2380",
+            data.display()
+        );
+        site.run(etcdutl, &line);
+        Member::start(&Options::new(&site.ours.etcd, &data).with(&v2)).unwrap()
+    };
+    let latest = restore("latest", &site.url);
+    assert_eq!(v2_node(&latest, all, ""), expected);
+    assert_eq!(send(&latest.endpoint(), "GET /v2/keys/late", "", "").0, 401);
+    // A watcher of the old cluster is told to read again.
+    let watch = format!("GET /v2/keys/late?wait=true&waitIndex={index}");
+    let (_, body) = send(&latest.endpoint(), &watch, V2_ROOT, "");
+    assert!(body.contains(r#""errorCode":401"#), "{body}");
+
+    let exported = restore("exported", &at_2);
+    assert_eq!(send(&exported.endpoint(), "GET /v2/keys/early", "", "").0, 200);
+    assert_eq!(send(&exported.endpoint(), "GET /v2/keys/late", "", "").0, 404);
+}
+
+#[test]
+fn full_backup_is_due_once_if_the_last_one_lacks_the_v2_data() {
+    let site = Site::new();
+    let member = site.start("data", &["--enable-v2"]);
+    reach(&member, SUCCESSES, 1.0);
+    v2_node(&member, "PUT /v2/keys/a", "value=1");
+    stop(member);
+    let member = site.start("data", &["--enable-v2"]);
+    let formats = || {
+        let mut manifests = site.files();
+        manifests.retain(|path| path.extension().is_some_and(|end| end == "json"));
+        let format = |path: &PathBuf| {
+            let json: serde_json::Value = serde_json::from_slice(&fs::read(path).unwrap()).unwrap();
+            json["format"].as_u64().unwrap()
+        };
+        let mut formats: Vec<u64> = manifests.iter().map(format).collect();
+        formats.sort_unstable();
+        formats
+    };
+    until(&member, || formats().contains(&4));
+    // A further backup would follow the next survey at once.
+    std::thread::sleep(Duration::from_millis(1500));
+    assert_eq!(formats(), [1, 4]);
 }

@@ -9,6 +9,7 @@ use automation::PeerStatus;
 use backup::{Action, Capture, Event, Peer, Settings, Survey};
 use backup_format::{Base, MANIFEST_BYTES_MAX, Manifest, Point, Scope, StoreId};
 use backup_store::{Codec, Location, Options, Store};
+use stages::commit::CommittedState;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use vfs::real::RealDir;
@@ -149,7 +150,16 @@ impl Actions {
             time: time_of_day(),
         };
         let (peers, has_silent_voter) = self.peers().await;
-        Ok(Survey { catalog, current, peers, has_silent_voter, random: rand::random() })
+        let v2 = self.handles.server.storage.v2.as_ref();
+        let has_v2_data = v2.is_some_and(|v2| v2.lock().store.has_client_data());
+        Ok(Survey {
+            catalog,
+            current,
+            has_v2_data,
+            peers,
+            has_silent_voter,
+            random: rand::random(),
+        })
     }
 
     /// Waits until the member has applied everything that the cluster has committed. An isolated member fails here.
@@ -168,9 +178,8 @@ impl Actions {
 
     async fn capture(&self, base: Option<Base>) -> Result<Event, Error> {
         self.confirm_state().await?;
-        self.handles.server.raft.commit().await?;
-        let commit = self.handles.server.storage.backend.view().committed();
-        let capture = Capture::new(&commit, time_of_day(), rand::random())?;
+        let CommittedState { database, v2 } = self.handles.server.raft.capture().await?;
+        let capture = Capture::new(&database, time_of_day(), rand::random())?.with_v2(v2)?;
         if self.settings.log_interval.is_none() {
             return Ok(Event::Captured(Ok(Box::new(capture))));
         }
