@@ -63,6 +63,7 @@ pub(super) fn render(report: &Report<'_>) -> String {
         "uncertainWritesKept": !report.options.committed_only,
         "alarms": list(alarms),
         "hasV2Content": recovery.has_v2_content,
+        "v2ContentRecovered": recovery.is_v2_recovered,
         "newCluster": new_cluster,
         "nextCommands": commands,
     });

@@ -164,8 +164,9 @@ pub(crate) fn warnings(recovery: &Recovery) -> Vec<String> {
             member_name(recovery, alarm.member_id)
         )
     });
-    let v2 = "The old cluster has used the v2 API, whose keys are NOT recovered. --force-new-cluster keeps them.";
-    alarms.chain(recovery.has_v2_content.then(|| v2.to_owned())).collect()
+    let v2 = "The old cluster has used the v2 API, whose keys and users are NOT recovered: no source has them. Add the directory of another member, or restore a backup.";
+    let lacks_v2 = recovery.has_v2_content && !recovery.is_v2_recovered;
+    alarms.chain(lacks_v2.then(|| v2.to_owned())).collect()
 }
 
 fn backups(report: &Report<'_>) -> Vec<String> {

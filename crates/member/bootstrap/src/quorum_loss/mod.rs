@@ -7,7 +7,8 @@
 //!
 //! [`examine`] judges each database and each WAL on its own, so a damaged file costs only its own content: the database may come
 //! from one directory and the entries after it from others. If no database is usable, a WAL that begins at the first entry is
-//! enough. [`Survey::write`] replays the entries in the new directory, and [`Survey::dry_run`] in memory.
+//! enough. [`Survey::write`] replays the entries in the new directory, and [`Survey::dry_run`] in memory. The v2 store is
+//! rebuilt from a raft snapshot and the entries after it (`v2`).
 //!
 //! A member learns that an entry is committed after the client may have, and stores that later still. So entries above the highest
 //! commit index may be acknowledged writes. They are kept by default, and listed. Applying one that was never committed is allowed
@@ -29,6 +30,7 @@ mod history;
 mod replay;
 #[cfg(test)]
 mod tests;
+mod v2;
 mod wal_scan;
 
 use std::collections::BTreeSet;
@@ -133,8 +135,10 @@ pub struct Recovery {
     pub loss: Loss,
     /// Voters whose WAL is missing or damaged.
     pub unread_voters: Vec<u64>,
-    /// Whether the old cluster has used the v2 API. Its keys are not in the database, so they are not recovered.
+    /// Whether the old cluster has used the v2 API.
     pub has_v2_content: bool,
+    /// Whether its v2 keys, users and roles are recovered. That needs a raft snapshot or the start of the log, and all later entries.
+    pub is_v2_recovered: bool,
     /// The new cluster and its only member. `None` in a dry run that cannot tell the name or the peer URLs.
     pub founding: Option<Founding>,
 }
@@ -324,6 +328,9 @@ impl Survey {
                 copy_database(&mut FileReader::new(&*file), snap, false)?;
             }
             let replayed = outcome.insert(replay::run(self, snap, options.committed_only, true)?);
+            if let Some(store) = &replayed.v2 {
+                crate::append_v2_store(snap, store)?;
+            }
             Ok(RestoreOptions {
                 revision_bump: options.revision_bump,
                 backup_state: backup_state(
@@ -406,6 +413,7 @@ impl Survey {
             alarms,
             uncertain,
             voter_sets,
+            v2,
         } = replayed;
         let complete = self.sources.iter().filter(|one| one.wal.problems.is_empty());
         let read: BTreeSet<u64> = complete.filter_map(|one| one.wal.member_id()).collect();
@@ -431,7 +439,9 @@ impl Survey {
             uncertain,
             loss,
             unread_voters: voters.difference(&read).copied().collect(),
-            has_v2_content: self.sources.iter().any(|one| one.wal.has_v2_content),
+            has_v2_content: version.has_v2()
+                && self.sources.iter().any(|one| one.wal.has_v2_content),
+            is_v2_recovered: v2.is_some(),
             founding,
         }
     }

@@ -11,10 +11,12 @@ use machine::{
 };
 use proto::etcdserverpb::{AlarmMember, AlarmType, InternalRaftRequest};
 use proto::raftpb;
+use v2store::Store;
 use vfs::Dir;
 use wal::{RecordContent, Records};
 
 use super::history::Step;
+use super::v2::store_at;
 use super::wal_scan::Mark;
 use super::{RecoverError, Survey};
 
@@ -52,6 +54,8 @@ pub(super) struct Replayed {
     pub(super) uncertain: Vec<UncertainWrite>,
     /// The voters after the last committed entry, and after each later conf change. Any of these sets may have committed more.
     pub(super) voter_sets: Vec<BTreeSet<u64>>,
+    /// The v2 store, if the cluster has used the v2 API and the sources are enough to rebuild it.
+    pub(super) v2: Option<Store>,
 }
 
 /// Replays the plan on the database in `snap`, which is a copy or an overlay. Commits it only if `is_durable`.
@@ -67,6 +71,12 @@ pub(super) fn run(
     is_durable: bool,
 ) -> Result<Replayed, RecoverError> {
     let mut machine = open(survey, snap)?;
+    let start = survey.base().map(|base| base.applied).unwrap_or_default();
+    let mut v2 = match machine.v2() {
+        Some(_) => store_at(survey, start)?,
+        // Old files can have v2 data from before the upgrade to 3.6.
+        None => None,
+    };
     let mut commit = survey.plan.commit;
     let mut committed_revision = machine.revision();
     let mut uncertain = Vec::new();
@@ -83,6 +93,11 @@ pub(super) fn run(
             }
             if index > commit && committed_only && finished.is_none() {
                 finished = Some(finish(&mut machine, is_durable)?);
+            }
+            if let Some(store) = &mut v2
+                && finished.is_none()
+            {
+                machine::replay_on_v2(store, Committed::from_entry(entry.clone())?)?;
             }
             let entry = without_v2_request(entry)?;
             let applied = machine.apply_metered(&entry, Duration::ZERO, &|_, _| false)?;
@@ -111,7 +126,7 @@ pub(super) fn run(
         Some(state) => state,
         None => finish(&mut machine, is_durable)?,
     };
-    Ok(Replayed { committed_revision, uncertain, voter_sets, ..state })
+    Ok(Replayed { committed_revision, uncertain, voter_sets, v2, ..state })
 }
 
 /// Compares the replay with the damaged databases that end at this entry. Their members may have served.
@@ -167,7 +182,7 @@ fn open(survey: &Survey, snap: &Arc<dyn Dir>) -> Result<Machine, RecoverError> {
 }
 
 /// Reads the entries of a step again, and checks that they are those that were examined.
-fn read_entries(
+pub(super) fn read_entries(
     survey: &Survey,
     step: &Step,
     mut take: impl FnMut(raftpb::Entry) -> Result<(), RecoverError>,
@@ -258,6 +273,7 @@ fn finish(machine: &mut Machine, is_durable: bool) -> Result<Replayed, RecoverEr
         alarms: machine.alarms().list(AlarmType::None.into()),
         uncertain: Vec::new(),
         voter_sets: Vec::new(),
+        v2: None,
     })
 }
 

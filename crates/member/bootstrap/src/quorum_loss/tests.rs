@@ -614,3 +614,31 @@ fn survey_knows_the_terms_from_the_last_applied_entry_on() {
         [None, None, None, Some(4), None]
     );
 }
+
+#[test]
+fn v2_keys_are_recovered_from_before_and_after_the_last_entry_of_the_database() {
+    let mut entries = log(&[(2, 10)]);
+    for index in [5, 8, 10] {
+        let request = proto::etcdserverpb::Request {
+            method: "PUT".to_owned(),
+            path: format!("/1/{index}"),
+            ..Default::default()
+        };
+        let request = Some(Op::V2(Box::new(request)));
+        let request = InternalRaftRequest { request, ..InternalRaftRequest::default() };
+        entries[index - 1].data = Some(request.encode_to_vec().into());
+    }
+    let old = Old::new("a", &entries, 9, 6);
+    for (committed_only, expected) in [(false, "/1 /1/10 /1/5 /1/8"), (true, "/1 /1/5 /1/8")] {
+        let disk = SimDisk::new();
+        let options = RecoverOptions { committed_only, ..options() };
+        let recovery = survey(&[&old]).unwrap().write(&target(&disk), &options, |_, _| None);
+        assert!(recovery.unwrap().is_v2_recovered);
+        disk.crash(&mut LoseAll);
+        let member = start(&disk).unwrap();
+        let mut keys = Vec::new();
+        member.machine.v2().unwrap().lock().store.for_each("/1", |node| keys.push(node.key));
+        keys.sort();
+        assert_eq!(keys.join(" "), expected);
+    }
+}

@@ -22,7 +22,7 @@ use crate::Dirs;
 pub(super) const INDEX_MAX: u64 = u64::MAX / 2;
 
 /// The term in which each member writes the first entries by itself. No leader has it.
-const BOOTSTRAP_TERM: u64 = 1;
+pub(super) const BOOTSTRAP_TERM: u64 = 1;
 
 /// Enough of an entry to compare it with that of another WAL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -155,7 +155,7 @@ impl WalScan {
                 Err(error) => scan.add_error(&error)?,
             }
         }
-        // The `.snap` files are only needed for these two facts, so damaged ones are skipped.
+        // A recovery can do without the `.snap` files, so damaged ones are skipped.
         for name in wal::snap::names(snap).unwrap_or_default() {
             let Ok(snapshot) = wal::snap::load(snap, &name) else { continue };
             scan.is_restored |= snapshot.metadata.term == BOOTSTRAP_TERM;
