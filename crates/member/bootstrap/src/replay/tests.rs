@@ -267,3 +267,40 @@ fn replay_commits_before_rows_fill_the_memory() {
         assert!(replay.machine.writer().uncommitted_bytes() < COMMIT_BYTES);
     }
 }
+
+#[test]
+fn v2_writes_are_replayed_only_onto_the_v2_store_of_the_same_entry() {
+    let set = |path: &str| {
+        let (method, path) = ("PUT".to_owned(), path.to_owned());
+        Op::V2(Box::new(pb::Request { method, path, ..Default::default() }))
+    };
+    let mut live = Live::start(options(), vec![set("/1/before")]);
+    let copy = live.machine.copy_v2().unwrap();
+    live.archive(vec![set("/1/after")]);
+    let appendix = |index| backup_format::V2Appendix::encode(index, &copy.document);
+    for (appendix, expected) in [
+        (appendix(copy.index), Some("/1 /1/after /1/before")),
+        (appendix(copy.index + 1), None),
+        (Vec::new(), None),
+    ] {
+        let dir = SimDisk::new().dir();
+        let file = dir.open(backend::DB_FILE, OpenMode::Create).unwrap();
+        file.write_at(&[&live.backup[..], &appendix[..]].concat(), 0).unwrap();
+        let plan = Plan {
+            continuations: Vec::new(),
+            manifest: live.manifest.clone(),
+            segments: vec![live.segments[0].name],
+            target: Target::Latest,
+        };
+        let mut replay = Replay::open(&dir, &plan).unwrap();
+        replay.apply(&live.segments[0]).unwrap();
+        assert_eq!(replay.lacks_v2_data(false), expected.is_none());
+        replay.finish().unwrap();
+        let keys = take_v2_store(&dir).unwrap().map(|store| {
+            let mut keys = Vec::new();
+            store.for_each("/1", |node| keys.push(node.key));
+            keys.join(" ")
+        });
+        assert_eq!(keys.as_deref(), expected);
+    }
+}
