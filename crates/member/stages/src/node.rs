@@ -150,6 +150,8 @@ pub struct NodeLoop<W> {
     election_ticks: u32,
     /// The term of the leader whose commit index the apply stage was told; zero after a time without a leader.
     connected_term: Term,
+    /// Whether this process has not run for an election timeout, and has not learned since which entries it has missed.
+    was_paused: bool,
     /// Ticks since raft last took proposals.
     leaderless_ticks: u32,
     handover: Handover,
@@ -199,6 +201,7 @@ impl<W> NodeLoop<W> {
             election,
             election_ticks,
             connected_term: Term::ZERO,
+            was_paused: false,
             leaderless_ticks: 0,
             handover: Handover::new(election_ticks),
             admission: Admission::default(),
@@ -270,8 +273,12 @@ impl<W> NodeLoop<W> {
         }
         if let Body::Append { commit, .. } = message.body {
             let last = self.replica.last_index();
-            if message.term > self.connected_term || commit.0 > last.0 + MISSED_ENTRIES_MAX {
+            // After a pause, the first appends are old ones from the socket, which show nothing missing.
+            let missed_max = if self.was_paused { 0 } else { MISSED_ENTRIES_MAX };
+            let has_missed = commit.0 > last.0 + missed_max;
+            if message.term > self.connected_term || has_missed {
                 self.connected_term = message.term;
+                self.was_paused &= !has_missed;
                 self.order(Order::Request(apply::Request::Connected { last, commit }));
             }
         }
@@ -359,6 +366,7 @@ impl<W> NodeLoop<W> {
         self.replica.set_time(now);
         let Some(ticks) = self.ticker.take(now) else { return };
         env.ticked();
+        self.was_paused |= ticks.late >= self.election;
         let has_followers = self.status.role == Role::Leader && !self.runs_inline();
         if has_followers && self.ticker.is_too_late(ticks.late) {
             env.heartbeat_late(ticks.late);

@@ -10,8 +10,8 @@
 //!               connected  ◄─────────────────────────────────────────────────┘ it has missed entries again
 //! ```
 //!
-//! A file that is still too large after that raises the alarm at the next write, as in etcd. The only voter of a cluster has missed
-//! nothing, so it leaves the defragmentation to its operator.
+//! A file that is still too large after that raises the alarm at the next write, as in etcd. A leader never waits for a defragmentation,
+//! so the quota of at least one member applies to each new write.
 
 use std::time::Duration;
 
@@ -22,9 +22,6 @@ use crate::Environment;
 
 /// A file is at its quota if it has no room for a request of etcd's default maximum size, or for a tenth of a small quota.
 const REQUEST_BYTES: u64 = 1536 << 10;
-
-/// A defragmentation is worth its time if at least this percentage of the file is free.
-const FREE_PERCENT_MIN: u64 = 10;
 
 /// See the [module's documentation](self).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,7 +131,8 @@ impl<W> ApplyStage<W> {
     }
 
     pub(super) fn end_shrinking_if_done(&mut self, env: &mut impl Environment) {
-        if self.catch_up == CatchUp::Shrinking && !self.defrag.is_requested_or_running() {
+        let is_done = self.leader_term.is_some() || !self.defrag.is_requested_or_running();
+        if self.catch_up == CatchUp::Shrinking && is_done {
             self.set_catch_up(CatchUp::Current, env);
         }
     }
@@ -143,22 +141,12 @@ impl<W> ApplyStage<W> {
         let Some(quota_bytes) = self.machine.quota().limit_bytes() else { return false };
         let file_bytes = self.backend.size_when_committed();
         let is_at_quota = file_bytes + REQUEST_BYTES.min(quota_bytes / 10) >= quota_bytes;
-        let is_other_voter =
-            |member: &machine::Member| !member.is_learner && member.id != self.machine.member_id();
-        if !is_at_quota
-            || self.machine.is_suspended()
-            || !self.machine.membership().members().any(is_other_voter)
-        {
+        if !is_at_quota || self.machine.is_suspended() || self.leader_term.is_some() {
             return false;
         }
-        // How much a compaction frees is not known before its end. The defragmentation waits for that end.
-        if self.compactions.has_pages_to_free() {
-            return true;
-        }
-        let size = self.backend.size();
-        let free_bytes = size.total_bytes.saturating_sub(size.in_use_bytes);
-        free_bytes >= file_bytes / 100 * FREE_PERCENT_MIN
-            && self.disk_space.volumes.space().check_copy(size.in_use_bytes).is_ok()
+        // The gain is not known beforehand: pages that a compaction has left half empty count as in use.
+        self.compactions.has_pages_to_free()
+            || self.disk_space.volumes.space().check_copy(self.backend.size().in_use_bytes).is_ok()
     }
 
     fn set_catch_up(&mut self, state: CatchUp, env: &mut impl Environment) {

@@ -271,12 +271,11 @@ impl Environment for Reports {
 }
 
 impl Member {
-    /// The first of this many voters, with many revisions of one key. Its quota is this percentage of their size.
-    fn voter_with_garbage(voters: usize, quota_percent: u64) -> Self {
+    /// The first of two voters, with many revisions of one key. Its quota is this percentage of their size.
+    fn voter_with_garbage(quota_percent: u64) -> Self {
         let founders =
             ["a", "b"].map(|name| (name.to_owned(), vec![format!("http://{name}:2380")]));
-        let founding =
-            machine::bootstrap::Founding::new(founders.into_iter().take(voters), "token");
+        let founding = machine::bootstrap::Founding::new(founders, "token");
         let mut member = Self::with_id(founding.member("a").unwrap().id);
         let entries = founding.entries().into_iter().map(|entry| raft_driver::Committed {
             entry: raft::codec::entry_from_proto(entry).unwrap(),
@@ -286,7 +285,7 @@ impl Member {
             .stage
             .apply(entries.collect(), Source::Raft, &mut Frozen, &mut member.output)
             .unwrap();
-        member.last_index = voters as u64;
+        member.last_index = 2;
         member.stage.policy.compaction_pause = Duration::ZERO;
         member.fill(quota_percent)
     }
@@ -302,7 +301,7 @@ impl Member {
 
 #[test]
 fn member_that_has_missed_a_compaction_shrinks_its_file_before_its_quota_applies() {
-    let mut member = Member::voter_with_garbage(2, 90);
+    let mut member = Member::voter_with_garbage(90);
     member.catch_up(vec![put(1), compaction(PUTS), put(1)]);
     member.push([put(1)]);
     member.run();
@@ -317,8 +316,11 @@ fn member_that_has_missed_a_compaction_shrinks_its_file_before_its_quota_applies
 
 #[test]
 fn member_that_was_stopped_before_it_had_shrunk_does_so_after_its_start() {
-    for (voters, quota_percent, expected) in [(2, 90, (1, 0)), (1, 90, (0, 1)), (2, 150, (0, 0))] {
-        let mut member = Member::voter_with_garbage(voters, quota_percent);
+    for (leads, quota_percent, expected) in
+        [(false, 90, (1, 0)), (true, 90, (0, 1)), (false, 150, (0, 0))]
+    {
+        let mut member = Member::voter_with_garbage(quota_percent);
+        member.stage.push(Order::Leadership(leads.then_some(Term(2))));
         member.push([compaction(PUTS)]);
         member.run_with_jobs();
         member.catch_up(Vec::new());
@@ -326,24 +328,28 @@ fn member_that_was_stopped_before_it_had_shrunk_does_so_after_its_start() {
         member.push([put(1)]);
         member.run();
         let Reports { defragmentations, over_quota, caught_up, .. } = member.reports;
-        assert_eq!((defragmentations, over_quota), expected, "{voters}, {quota_percent} %");
+        assert_eq!((defragmentations, over_quota), expected, "{leads}, {quota_percent} %");
         assert!(caught_up.is_empty(), "it has missed nothing");
     }
 }
 
 #[test]
-fn file_that_cannot_shrink_raises_the_alarm_at_the_first_new_entry() {
-    let mut member = Member::voter_with_garbage(2, 90);
+fn file_without_free_pages_is_defragmented_too_and_raises_the_alarm_only_afterwards() {
+    let mut member = Member::voter_with_garbage(90);
     member.catch_up(vec![put(1), put(1)]);
+    member.run_with_jobs();
+    assert_eq!((member.reports.defragmentations, member.reports.over_quota), (1, 0));
     member.push([put(1)]);
     member.run_with_jobs();
-    assert_eq!((member.reports.defragmentations, member.reports.over_quota), (0, 1));
+    assert_eq!((member.reports.defragmentations, member.reports.over_quota), (1, 1));
 }
 
 #[test]
 fn running_member_suspends_its_quota_only_for_entries_that_it_has_missed() {
-    let mut member = Member::voter_with_garbage(2, 90);
+    let mut member = Member::voter_with_garbage(90);
     member.catch_up(Vec::new());
+    member.run_with_jobs();
+    member.reports.defragmentations = 0;
     member.push([compaction(PUTS)]);
     member.run_with_jobs();
     member.catch_up(Vec::new());
@@ -356,4 +362,16 @@ fn running_member_suspends_its_quota_only_for_entries_that_it_has_missed() {
     member.run_with_jobs();
     assert_eq!(member.reports.caught_up, [(CaughtUpFrom::Log, 2)]);
     assert_eq!((member.reports.defragmentations, member.reports.over_quota), (1, 0));
+}
+
+#[test]
+fn quota_applies_as_soon_as_a_member_that_is_shrinking_leads() {
+    let mut member = Member::voter_with_garbage(90);
+    member.catch_up(vec![put(1)]);
+    member.run();
+    assert!(!member.reports.is_quota_enforced);
+    member.stage.push(Order::Leadership(Some(Term(2))));
+    member.run();
+    member.stage.run_due_work(&mut member.reports, &mut member.output).unwrap();
+    assert!(member.reports.is_quota_enforced);
 }

@@ -1,6 +1,7 @@
 //! With a large database, a member neither sends it nor reads it without need.
 
 use proto::etcdserverpb as pb;
+use rustix::process::Signal;
 use testkit::api::{Api, Request};
 use tokio::task::JoinSet;
 
@@ -134,6 +135,21 @@ fn follower_that_has_missed_a_defragmentation_shrinks_its_file_and_raises_no_ala
     assert_eq!(site.ctl(0, "alarm list").unwrap(), "");
     assert!(site.log(2).contains("caught up with the leader"));
     assert!(site.probe(2, "/metrics").contains("retcd_catch_ups_total{source=\"log\"} 1"));
+}
+
+#[test]
+fn follower_that_was_paused_reports_the_few_entries_that_it_has_missed() {
+    let site = Site::running(3, &["--unsafe-no-fsync"]);
+    site.ctl(0, "move-leader --cluster m0").unwrap();
+    site.ctl(2, "put k first").unwrap();
+    let catch_ups = || site.log(2).matches("caught up with the leader").count();
+    let before = catch_ups();
+    site.process(2).signal(Signal::STOP).unwrap();
+    // Write more than the leader sends ahead.
+    write(&site, "large", 5, 1_000_000);
+    site.wait_for_log(0, "peer became inactive");
+    site.process(2).signal(Signal::CONT).unwrap();
+    site.wait_until(2, "it has caught up", || catch_ups() > before);
 }
 
 #[test]
