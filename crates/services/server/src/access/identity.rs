@@ -66,6 +66,8 @@ pub(crate) struct Authenticated {
     /// Hash of the user's password at that time; `None` if the user did not exist. A change ends the authentication, as it
     /// ends the user's tokens.
     pub(super) password_hash: Option<Bytes>,
+    /// See [`Credentials::keep_after_password_change`].
+    pub(super) outlives_password: bool,
 }
 
 /// The client of an open stream, after a change of users or roles.
@@ -125,6 +127,15 @@ impl Credentials {
             verified: Mutex::default(),
         };
         self.given = Some(Arc::new(given));
+    }
+
+    /// Lets the user of a waiting call outlast a new password, for deleting what that call has created. Its permissions still count.
+    pub(crate) fn keep_after_password_change(&mut self) {
+        let Some(known) = self.given().and_then(|given| given.authenticated.as_ref()) else {
+            return;
+        };
+        let user = Arc::clone(&known.user);
+        self.replace_token(Authenticated { user, password_hash: None, outlives_password: true });
     }
 
     /// Returns the user, if a check has identified it by these credentials or by a clone of them.

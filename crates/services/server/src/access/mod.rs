@@ -216,9 +216,10 @@ impl Access {
     async fn verify(&self, given: &identity::Given) -> Result<Option<Identity>, auth::Error> {
         let token =
             given.token.as_deref().map(|token| token.strip_prefix("Bearer ").unwrap_or(token));
-        if let Some(Authenticated { user, password_hash }) = &given.authenticated {
+        if let Some(Authenticated { user, password_hash, outlives_password }) = &given.authenticated
+        {
             let rights = self.rights();
-            if password_hash_of(&rights, user) != *password_hash {
+            if !outlives_password && password_hash_of(&rights, user) != *password_hash {
                 return Err(auth::Error::InvalidAuthToken);
             }
             // The client's other calls may rely on its keep-alives to keep the token in use.
@@ -265,7 +266,7 @@ impl Access {
             // A signed token can be ahead of this member.
             if rights.revision() <= revision {
                 let password_hash = password_hash_of(&rights, &user);
-                return Ok(Some(Authenticated { user, password_hash }));
+                return Ok(Some(Authenticated { user, password_hash, outlives_password: false }));
             }
             // The password may have changed since the token was issued, so every request has to check the token.
             if rights.revision() == before {
@@ -279,7 +280,7 @@ impl Access {
     pub(crate) fn stream_user(&self, credentials: &Credentials, rights: &Snapshot) -> StreamUser {
         let Some(given) = credentials.given() else { return StreamUser::Unknown };
         match (&given.authenticated, &given.common_name) {
-            (Some(Authenticated { user, password_hash }), _) => {
+            (Some(Authenticated { user, password_hash, .. }), _) => {
                 if password_hash_of(rights, user) == *password_hash {
                     StreamUser::Valid(Arc::clone(user))
                 } else {

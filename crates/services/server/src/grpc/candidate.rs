@@ -138,7 +138,7 @@ impl Place {
 
     /// Takes the key with this create revision out of the queue.
     async fn delete(&self, create_revision: i64) {
-        let (caller, request) = (&self.caller, self.leave(create_revision));
+        let (caller, request) = (&self.caller.for_cleanup(), self.leave(create_revision));
         if let Err(error) = through_outages(caller, || caller.txn(request.clone())).await {
             tracing::warn!(
                 error = error.message(),

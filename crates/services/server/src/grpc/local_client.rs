@@ -82,6 +82,13 @@ impl Caller {
         Self { client, ..self.clone() }
     }
 
+    /// Returns a caller that deletes the key of this call, also after the user has got a new password.
+    pub(super) fn for_cleanup(&self) -> Self {
+        let mut caller = self.clone();
+        caller.client.credentials.keep_after_password_change();
+        caller
+    }
+
     /// Returns whether a write may be repeated for this client.
     pub(super) fn may_repeat(&self) -> bool {
         !self.client.credentials.may_be_abandoned

@@ -526,3 +526,30 @@ async fn cancelled_and_waiting_calls_go_on_when_a_role_is_added_at_that_moment()
     }
     server.member.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_call_whose_user_gets_a_new_password_leaves_no_key() {
+    let server = Server::start().await;
+    let [root, user] = unconnected::guard(&server.services, &[(Type::Readwrite, "w/", "w0")]).await;
+    let mut locks = LockClient::new(server.services.clone());
+    locks.lock(by(&root, LockRequest { name: "w".into(), lease: 0x1234 })).await.unwrap();
+    let request = by(&user, LockRequest { name: "w".into(), lease: 0xff });
+    let waiting = tokio::spawn(async move { locks.lock(request).await });
+    let until_keys = async |count: usize| {
+        let all = RangeRequest { key: "w/".into(), range_end: "w0".into(), ..Default::default() };
+        let mut kv = KvClient::new(server.services.clone());
+        let looking = async {
+            while kv.range(by(&root, all.clone())).await.unwrap().into_inner().kvs.len() != count {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), looking).await.expect("the keys are right");
+    };
+    until_keys(2).await;
+    let (name, password) = ("u1".to_owned(), "new".to_owned());
+    let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    AuthClient::new(server.services.clone()).user_change_password(by(&root, change)).await.unwrap();
+    waiting.await.unwrap().unwrap_err();
+    until_keys(1).await;
+    server.member.stop().await;
+}
