@@ -47,16 +47,14 @@ impl V2State {
         if let Some(store) = self.store.try_lock() {
             return store;
         }
-        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-            Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(|| self.store.lock()),
-            Ok(_) | Err(_) => self.store.lock(),
-        }
+        run_long(|| self.store.lock())
     }
 
     /// Like [`v2store::Store::get`], but lists a directory without the lock.
     pub(crate) fn get(&self, path: &str, is_recursive: bool) -> Result<Event, v2store::Error> {
         let found = self.lock().store.look_up(path)?;
-        Ok(found.into_event(is_recursive, now()))
+        let list = || found.into_event(is_recursive, now());
+        Ok(if is_recursive { run_long(list) } else { list() })
     }
 
     /// Returns the value of a key. The store's statistics do not count this read.
@@ -121,4 +119,12 @@ pub(crate) fn v3_key(prefix: &str, path: &str, below: usize) -> String {
 /// Returns the time since 1970.
 pub(crate) fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// Runs work that may take long. A client thread first hands its other connections to another thread.
+pub(crate) fn run_long<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        Ok(_) | Err(_) => work(),
+    }
 }

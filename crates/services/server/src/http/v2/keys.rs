@@ -13,6 +13,7 @@ use super::{
     Api, Code, Error, Failure, V2Request, json_line, now, refuse_method, store_error, watch,
 };
 use crate::observe::traffic::Client;
+use crate::state::v2::run_long;
 
 /// A request with valid parameters.
 #[derive(Debug)]
@@ -88,11 +89,18 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
             None => watch::begin(api, &request, watcher),
         };
     }
+    let is_recursive = request.recursive;
     let event = match api.over_v3 {
         Some(over_v3) if is_read(&method) => return over_v3.get(api, &request).await,
         Some(over_v3) => over_v3.execute(&request).await?,
         None => api.execute(request).await?,
     };
+    let answer = move || respond(api, &event, &method, is_terse);
+    Ok(if is_recursive { run_long(answer) } else { answer() })
+}
+
+/// Returns the response with an event. `is_terse`: the client wants no values after a write.
+fn respond(api: Api<'_>, event: &Event, method: &Method, is_terse: bool) -> Response {
     let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
     let mut shown = event.below(KEYS);
     if let Some(node) = shown.node.as_ref().filter(|_| method == Method::POST) {
@@ -105,7 +113,7 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
     if is_terse && is_put {
         shown = Event { node: None, prev_node: None, ..shown };
     }
-    Ok(api.with_indexes(json_line(status, &shown), event.store_index))
+    api.with_indexes(json_line(status, &shown), event.store_index)
 }
 
 /// Checks the parameters in etcd's order, which decides about the error if several are wrong.
