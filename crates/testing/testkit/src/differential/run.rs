@@ -357,11 +357,9 @@ async fn drive(
 
 /// Returns true if this request can end the login of root's watch. retcd then ends that watch, and etcd does not.
 fn may_end_login(request: &Request) -> bool {
-    match request {
-        Request::Auth(AuthRequest::AuthEnable(_)) => true,
-        Request::Auth(AuthRequest::UserChangePassword(change)) => change.name == ROOT,
-        _ => false,
-    }
+    let Request::Auth(request) = request else { return false };
+    matches!(request, AuthRequest::AuthEnable(_))
+        || matches!(request, AuthRequest::UserChangePassword(change) if change.name == ROOT)
 }
 
 /// A watch of all keys as root, whose task passes the events on.
