@@ -36,9 +36,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95 --profile minimal
+      - run: rustup toolchain install 1.100 --profile minimal
       # Tests that need etcd, root or another tool are skipped.
-      - run: CI=false cargo +1.95 test --locked --workspace
+      - run: CI=false cargo +1.100 test --locked --workspace
 
   client:
     strategy:
@@ -51,5 +51,5 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install 1.95 --profile minimal
-      - run: cargo +1.95 test --locked --package retcd-client --lib
+      - run: rustup toolchain install 1.100 --profile minimal
+      - run: cargo +1.100 test --locked --package retcd-client --lib

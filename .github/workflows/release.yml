@@ -19,8 +19,8 @@ jobs:
           persist-credentials: false
       - name: Install the toolchain and rpmbuild
         run: |
-          rustup toolchain install 1.95 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
-          rustup default 1.95
+          rustup toolchain install 1.100 --profile minimal --component llvm-tools --target aarch64-unknown-linux-gnu
+          rustup default 1.100
           sudo apt-get -q update
           sudo apt-get -q install -y --no-install-recommends rpm gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
       - name: Record a PGO profile

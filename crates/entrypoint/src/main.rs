@@ -54,7 +54,7 @@ fn main() -> ExitCode {
 }
 
 /// Replaces this process by the command. Returns only if that fails.
-fn run(mut arguments: Vec<String>) -> Result<std::convert::Infallible> {
+fn run(mut arguments: Vec<String>) -> Result<!> {
     if arguments.first().is_none_or(|first| first.starts_with('-')) {
         arguments.insert(0, "etcd".to_owned());
     }

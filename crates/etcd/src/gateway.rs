@@ -30,7 +30,6 @@ const COMMAND: Command = Command {
 };
 
 /// Runs the command; `args` are the whole command line.
-#[must_use]
 pub fn run(args: &[String]) -> ExitCode {
     let values = match COMMAND.read(args.get(2..).unwrap_or_default()) {
         Ok(values) => values,

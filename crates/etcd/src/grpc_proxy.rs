@@ -17,7 +17,6 @@ use crate::proxy_command::{Command, FAILED};
 const COMMAND: Command = Command { name: "grpc-proxy", subject: "grpc proxy", flags: FLAGS };
 
 /// Runs the command; `args` are the whole command line.
-#[must_use]
 pub fn run(args: &[String]) -> ExitCode {
     let values = match COMMAND.read(args.get(2..).unwrap_or_default()) {
         Ok(values) => values,
@@ -38,7 +37,7 @@ pub fn run(args: &[String]) -> ExitCode {
 }
 
 /// Runs the proxy. Returns only if it cannot start.
-fn serve(values: &Flags, mut options: Options) -> anyhow::Result<std::convert::Infallible> {
+fn serve(values: &Flags, mut options: Options) -> anyhow::Result<!> {
     let runtime = crate::runtime("proxy", 0)?;
     runtime.block_on(async {
         let found = gateway::discover(values).await.map_err(anyhow::Error::msg)?;
@@ -48,7 +47,7 @@ fn serve(values: &Flags, mut options: Options) -> anyhow::Result<std::convert::I
         let proxy = GrpcProxy::bind(options).await?;
         // The socket is bound: new connections wait in its queue.
         systemd::ready();
-        Ok(proxy.run().await)
+        proxy.run().await
     })
 }
 

@@ -38,43 +38,53 @@ macro_rules! package {
 
 package!(
     /// Users, roles and permissions.
-    authpb, "authpb.rs"
+    authpb,
+    "authpb.rs"
 );
 package!(
     /// The client API, and the requests in the raft log.
-    etcdserverpb, "etcdserverpb.rs"
+    etcdserverpb,
+    "etcdserverpb.rs"
 );
 package!(
     /// Lease rows, and requests about leases between members.
-    leasepb, "leasepb.rs"
+    leasepb,
+    "leasepb.rs"
 );
 package!(
     /// Membership changes that go through the log as normal entries.
-    membershippb, "membershippb.rs"
+    membershippb,
+    "membershippb.rs"
 );
 package!(
     /// Key-value pairs and events.
-    mvccpb, "mvccpb.rs"
+    mvccpb,
+    "mvccpb.rs"
 );
 package!(
     /// Consensus messages, entries and states.
-    raftpb, "raftpb.rs"
+    raftpb,
+    "raftpb.rs"
 );
 package!(
     /// Envelope of `.snap` files.
-    snappb, "snappb.rs"
+    snappb,
+    "snappb.rs"
 );
 package!(
     /// Messages of the election service.
-    v3electionpb, "v3electionpb.rs"
+    v3electionpb,
+    "v3electionpb.rs"
 );
 package!(
     /// Messages of the lock service.
-    v3lockpb, "v3lockpb.rs"
+    v3lockpb,
+    "v3lockpb.rs"
 );
 package!(
     /// Records of the write-ahead log.
-    walpb, "walpb.rs"
+    walpb,
+    "walpb.rs"
 );
 
 #[cfg(test)]

@@ -41,7 +41,7 @@ pub(crate) fn export(invocation: &Invocation<'_>) -> Outcome {
     if invocation.flags.bool("dry-run") {
         return print(&describe(&archive, &plan, format));
     }
-    let parent = path.parent().filter(|parent| *parent != "").unwrap_or(Path::new("."));
+    let parent = path.parent().filter(|parent| !parent.is_empty()).unwrap_or(Path::new("."));
     let mut builder = tempfile::Builder::new();
     let folder = builder
         .prefix("etcdutl-export-")

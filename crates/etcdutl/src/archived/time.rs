@@ -29,9 +29,9 @@ pub(super) fn to_time(flags: &Flags) -> Result<Time, Failure> {
 
 fn parse(text: &str, now: Timestamp, local: &TimeZone) -> Result<Timestamp, String> {
     let text = without_remark(text);
-    // A zone in brackets must agree with the offset, which only `Zoned` checks.
+    // A zone in brackets must agree with the offset, which only `ZonedDateTime` checks.
     if text.ends_with(']') {
-        let zoned = text.parse::<jiff::Zoned>().map_err(|error| error.to_string())?;
+        let zoned = text.parse::<jiff::ZonedDateTime>().map_err(|error| error.to_string())?;
         return Ok(zoned.timestamp());
     }
     // ISO 8601 also allows an hour alone before an offset, but the writer of `14-05` means the minutes.
@@ -63,7 +63,7 @@ fn parse(text: &str, now: Timestamp, local: &TimeZone) -> Result<Timestamp, Stri
                 "months and years are ambiguous, because their lengths differ; use days".to_owned()
             );
         }
-        let then = now.to_zoned(TimeZone::UTC).checked_add(span);
+        let then = now.to_zoned_datetime(TimeZone::UTC).checked_add(span);
         return then.map(|then| then.timestamp()).map_err(|error| error.to_string());
     }
     let (date, time, zone) = split(text).ok_or(FORMS)?;

@@ -64,13 +64,10 @@ pub(super) fn parse_hex(text: &[u8]) -> Result<Vec<u8>, Failure> {
         })
     };
     let digits = text.iter().map(digit).collect::<Result<Vec<u32>, _>>()?;
-    if digits.len() % 2 != 0 {
+    let (pairs, []) = digits.as_chunks() else {
         return Err(Failure::error("encoding/hex: odd length hex string"));
-    }
-    Ok(digits
-        .chunks_exact(2)
-        .filter_map(|pair| u8::try_from(pair[0] * 16 + pair[1]).ok())
-        .collect())
+    };
+    Ok(pairs.iter().filter_map(|[high, low]| u8::try_from(high * 16 + low).ok()).collect())
 }
 
 fn is_printable(bytes: &[u8]) -> bool {

@@ -44,7 +44,7 @@ impl Backups {
     /// Returns the store's last state, if that has entries which a result that ends with the entry `index` lacks.
     pub(super) fn later(&self, index: u64) -> Option<(ChainId, Point)> {
         let (id, end) = self.last?;
-        Some((id, self.catalog.chain(id)?.end())).filter(|_| end.has_more_than(index))
+        end.has_more_than(index).then_some((id, self.catalog.chain(id)?.end()))
     }
 
     /// Returns the state that makes the new cluster the successor of these backups, if it has all their writes.

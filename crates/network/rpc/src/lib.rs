@@ -37,21 +37,26 @@ macro_rules! package {
 
 package!(
     /// KV, Watch, Lease, Cluster, Maintenance and Auth.
-    etcdserverpb, "etcdserverpb.rs"
+    etcdserverpb,
+    "etcdserverpb.rs"
 );
 package!(
     /// Locks.
-    v3lockpb, "v3lockpb.rs"
+    v3lockpb,
+    "v3lockpb.rs"
 );
 package!(
     /// Elections.
-    v3electionpb, "v3electionpb.rs"
+    v3electionpb,
+    "v3electionpb.rs"
 );
 package!(
     /// The standard health service (package `grpc.health.v1`), with its messages.
-    health, "grpc.health.v1.rs"
+    health,
+    "grpc.health.v1.rs"
 );
 package!(
     /// The extensions for operators (package `retcd.v1`), with their messages.
-    operations, "retcd.v1.rs"
+    operations,
+    "retcd.v1.rs"
 );

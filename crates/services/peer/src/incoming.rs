@@ -1,6 +1,5 @@
 //! Streams that this member reads. It dials the peer and requests them, hands them to the `poller`, and dials again whenever they end.
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -212,7 +211,7 @@ impl Incoming {
         socket: tls::Stream,
         body: BodyStart,
         last_read: &Arc<LastRead>,
-    ) -> Result<Infallible, ReadError> {
+    ) -> Result<!, ReadError> {
         let local = self.shared.identity.member_id;
         let mut reader = StreamReader {
             socket: tls::Reader::new(socket)?,

@@ -1,6 +1,5 @@
 //! Parses addresses, binds listeners, and serves their connections.
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -65,7 +64,7 @@ pub(crate) async fn serve(
     routes: Routes,
     options: ConnectionOptions,
     memory: Budget,
-) -> Infallible {
+) -> ! {
     let routes = routes.prepare();
     // A proxy does not wait for its clients when it stops.
     let (_serving, stopping) = watch::channel(false);

@@ -131,7 +131,7 @@ impl Line {
 /// The time in microseconds as zap writes it: `Z` for UTC, otherwise an offset without a colon.
 fn timestamp(now: SystemTime) -> String {
     let Ok(now) = Timestamp::try_from(now) else { return String::new() };
-    let zoned = now.to_zoned(TimeZone::system());
+    let zoned = now.to_zoned_datetime(TimeZone::system());
     let form =
         if zoned.offset().is_zero() { "%Y-%m-%dT%H:%M:%S.%6fZ" } else { "%Y-%m-%dT%H:%M:%S.%6f%z" };
     zoned.strftime(form).to_string()

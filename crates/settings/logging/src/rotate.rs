@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime};
 use config::Version;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 use serde::Deserialize;
 
 const MIB: u64 = 1024 * 1024;
@@ -202,7 +202,8 @@ const NAME_TIME: &str = "%Y-%m-%dT%H-%M-%S";
 
 fn backup_path(path: &Path, now: SystemTime, is_local: bool) -> io::Result<PathBuf> {
     let zone = if is_local { TimeZone::system() } else { TimeZone::UTC };
-    let now: Zoned = Timestamp::try_from(now).map_err(io::Error::other)?.to_zoned(zone);
+    let now: ZonedDateTime =
+        Timestamp::try_from(now).map_err(io::Error::other)?.to_zoned_datetime(zone);
     let (stem, extension) = parts(path);
     let millis = now.subsec_nanosecond() / 1_000_000;
     Ok(path.with_file_name(format!("{stem}-{}.{millis:03}{extension}", now.strftime(NAME_TIME))))
@@ -252,7 +253,7 @@ fn clean(path: &Path, rotation: &Rotation, now: SystemTime) -> io::Result<()> {
         let oldest = now
             .checked_sub(DAY * days)
             .and_then(|time| Timestamp::try_from(time).ok())
-            .map(|time| time.to_zoned(zone).datetime());
+            .map(|time| time.to_zoned_datetime(zone).datetime());
         for (time, file) in &backups {
             if oldest.is_some_and(|oldest| *time < oldest) {
                 fs::remove_file(file)?;

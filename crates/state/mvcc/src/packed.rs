@@ -339,6 +339,10 @@ impl<T: Tallied> Run<T> {
     }
 
     /// Moves the content to a run without unused memory. This one stays as a buffer.
+    #[expect(
+        clippy::drain_collect,
+        reason = "the buffer keeps its capacity, and the run gets none to spare"
+    )]
     fn take(&mut self) -> Run<T> {
         let run = Run {
             tally: Tally::of(&self.values),

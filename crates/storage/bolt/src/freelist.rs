@@ -49,7 +49,8 @@ pub(crate) fn entries(page: &[u8]) -> Option<Vec<u64>> {
         (u64::from(header.count), PAGE_HEADER_BYTES)
     };
     let end = index(count).saturating_mul(8).saturating_add(start);
-    Some(page.get(start..end)?.chunks_exact(8).filter_map(|entry| u64_at(entry, 0)).collect())
+    let (entries, _) = page.get(start..end)?.as_chunks();
+    Some(entries.iter().copied().map(u64::from_le_bytes).collect())
 }
 
 /// Number of pages that a list of `count` entries takes, as bbolt computes it.

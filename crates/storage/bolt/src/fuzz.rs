@@ -43,7 +43,7 @@ pub fn bolt_damage(script: &[u8]) {
 /// behind them is reached.
 pub fn damage(base: &[u8], page_size: usize, script: &[u8]) {
     let mut data = base.to_vec();
-    for step in script.chunks_exact(5) {
+    for step in script.as_chunks::<5>().0 {
         let place = u32::from_le_bytes([step[0], step[1], step[2], step[3]]) as usize % data.len();
         data[place] = step[4];
     }

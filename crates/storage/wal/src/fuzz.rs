@@ -44,17 +44,15 @@ pub fn wal_damage(bytes: &[u8]) {
         }
         segments.push((seq, first - 1, std::mem::take(&mut encoder.buffer)));
     }
-    for change in bytes.chunks_exact(3) {
-        if let [low, high, delta] = *change {
-            let mut at = usize::from(u16::from_le_bytes([low, high]));
-            for (_, _, segment) in &mut segments {
-                match segment.get_mut(at) {
-                    Some(byte) => {
-                        *byte = byte.wrapping_add(delta);
-                        break;
-                    }
-                    None => at -= segment.len(),
+    for &[low, high, delta] in bytes.as_chunks().0 {
+        let mut at = usize::from(u16::from_le_bytes([low, high]));
+        for (_, _, segment) in &mut segments {
+            match segment.get_mut(at) {
+                Some(byte) => {
+                    *byte = byte.wrapping_add(delta);
+                    break;
                 }
+                None => at -= segment.len(),
             }
         }
     }

@@ -112,8 +112,7 @@ fn encode(index: u64, members: &BTreeSet<u64>) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8]) -> Option<(u64, BTreeSet<u64>)> {
-    let mut words =
-        bytes.chunks_exact(8).filter_map(|word| word.try_into().ok()).map(u64::from_be_bytes);
+    let mut words = bytes.as_chunks().0.iter().copied().map(u64::from_be_bytes);
     let (index, count) = (words.next()?, usize::try_from(words.next()?).ok()?);
     let members = words.take(count).collect();
     bytes.starts_with(&encode(index, &members)).then_some((index, members))

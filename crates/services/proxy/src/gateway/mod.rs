@@ -14,7 +14,6 @@
 mod pick;
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -183,7 +182,7 @@ impl Gateway {
     }
 
     /// Accepts clients until the future is dropped.
-    pub async fn run(self) -> Infallible {
+    pub async fn run(self) -> ! {
         let endpoints: Vec<String> = self.shared.targets.iter().map(Target::address).collect();
         tracing::info!(endpoints = ?endpoints, "ready to proxy client requests");
         let _reserve = Reserve::new(OWN_DESCRIPTORS);
@@ -240,7 +239,7 @@ async fn serve(shared: Arc<Shared>, mut client: Socket) {
 }
 
 /// Dials the inactive endpoints at regular intervals, and activates those that accept a connection.
-async fn monitor(shared: Arc<Shared>) -> Infallible {
+async fn monitor(shared: Arc<Shared>) -> ! {
     // `interval` panics if the period is zero.
     let mut ticks = tokio::time::interval(shared.retry_delay.max(Duration::from_millis(1)));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

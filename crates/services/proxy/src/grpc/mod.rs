@@ -15,7 +15,6 @@
 mod receive;
 mod routes;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -206,7 +205,7 @@ impl GrpcProxy {
     }
 
     /// Serves until the future is dropped.
-    pub async fn run(self) -> Infallible {
+    pub async fn run(self) -> ! {
         let _reserve = Reserve::new(OWN_DESCRIPTORS);
         let Self { options, listener, metrics_listener, acceptor, client, own_client } = self;
         let mut tasks = Tasks::default();

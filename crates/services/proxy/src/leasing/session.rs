@@ -1,6 +1,5 @@
 //! The leasing session: a lease that is kept alive, and a watch of all lease keys.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -236,7 +235,7 @@ async fn follow(shared: &Shared, lease: i64, mut watch: Watch) -> client::Error 
 }
 
 /// Deletes the lease keys of keys that are given up. Never returns.
-async fn release(shared: &Arc<Shared>) -> Infallible {
+async fn release(shared: &Arc<Shared>) -> ! {
     let mut releases = JoinSet::new();
     loop {
         while releases.len() < RELEASES_MAX {

@@ -220,13 +220,15 @@ fn keys(
     private: Option<Vec<u8>>,
 ) -> Result<Keys, TokenOptionsError> {
     let family = algorithm.family();
+    let wrong =
+        |option| move |_| TokenOptionsError::Key { option, method: format!("{algorithm:?}") };
     if family == AlgorithmFamily::Hmac {
         // HMAC signs and verifies with one key: the bytes of the file, unchanged.
         let secret = private.ok_or(TokenOptionsError::MissingKey)?;
-        return Ok((Some(EncodingKey::from_secret(&secret)), DecodingKey::from_secret(&secret)));
+        let signing = EncodingKey::from_secret(&secret).map_err(wrong(PRIVATE_KEY))?;
+        let verifying = DecodingKey::from_secret(&secret).map_err(wrong(PRIVATE_KEY))?;
+        return Ok((Some(signing), verifying));
     }
-    let wrong =
-        |option| move |_| TokenOptionsError::Key { option, method: format!("{algorithm:?}") };
     let signing = private
         .map(|pem| match family {
             AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(&pem),

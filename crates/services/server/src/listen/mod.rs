@@ -19,7 +19,6 @@
 
 mod port;
 
-use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
 use std::net::Ipv6Addr;
@@ -204,7 +203,7 @@ async fn bind_one(url: &Url, options: ListenOptions) -> io::Result<BoundSocket> 
 }
 
 /// Closes all new connections, until the caller stops polling this. Later ones wait in the listeners until they are served.
-pub(crate) async fn turn_away(listeners: &[Listener]) -> Infallible {
+pub(crate) async fn turn_away(listeners: &[Listener]) -> ! {
     poll_fn(|context| {
         for listener in listeners {
             // After an error, the connections of this listener wait.

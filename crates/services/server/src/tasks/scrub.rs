@@ -13,7 +13,6 @@ mod hashes;
 mod mismatch;
 mod wal_healing;
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,7 +42,7 @@ pub(crate) async fn run(server: Arc<Server>, wal: Option<wal::Scrubber>) {
 }
 
 /// Compares once per interval. After a mismatch, a failure or the installation of a copy, it compares again soon.
-async fn compare(server: &Server, interval: Duration, delay: Duration) -> Infallible {
+async fn compare(server: &Server, interval: Duration, delay: Duration) -> ! {
     let (backend, mut mismatch) = (&server.storage.backend, Mismatch::load(server));
     sleep(delay).await;
     loop {

@@ -1,6 +1,5 @@
 //! Compacts as the Kubernetes API server does: every five minutes, at the revision of five minutes before.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -25,7 +24,7 @@ impl Compactor {
     }
 
     /// Runs until it fails or is dropped. `endpoints` are tried in order, because one member may be down.
-    pub(super) async fn run(&mut self, endpoints: Vec<String>) -> Result<Infallible> {
+    pub(super) async fn run(&mut self, endpoints: Vec<String>) -> Result<!> {
         loop {
             sleep_until(self.due).await;
             let connection = first_running(&endpoints).await?;

@@ -149,7 +149,7 @@ pub(super) fn encodings(secret: &[u8]) -> Vec<Vec<u8>> {
 fn base64(bytes: &[u8]) -> Vec<u8> {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = Vec::new();
-    for group in bytes.chunks_exact(3) {
+    for group in bytes.as_chunks::<3>().0 {
         let number = group.iter().fold(0_usize, |number, byte| number << 8 | usize::from(*byte));
         text.extend([18, 12, 6, 0].map(|shift| ALPHABET[number >> shift & 63]));
     }

@@ -505,7 +505,7 @@ impl Secret {
     fn sign(&self, expires: u64) -> String {
         let claims = serde_json::json!({ "username": "root", "revision": 1000, "exp": expires });
         let header = jsonwebtoken::Header::new(jsonwebtoken::Algorithm::HS256);
-        let key = jsonwebtoken::EncodingKey::from_secret(&self.0);
+        let key = jsonwebtoken::EncodingKey::from_secret(&self.0).unwrap();
         jsonwebtoken::encode(&header, &claims, &key).unwrap()
     }
 

@@ -106,7 +106,6 @@ impl StopSignals {
 }
 
 /// Ends the process by the signal, with its default effect. For process 1, signals have no default effect, so it exits instead.
-#[must_use]
 pub fn exit_by_signal(stop: Stop) -> ExitCode {
     let number = match stop {
         Stop::Interrupt => signal_hook::consts::SIGINT,

@@ -1,6 +1,5 @@
 //! Reads the database and the WAL from disk in paced steps. `bolt::Scrub` and [`wal::Scrub`] make the checks.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
@@ -23,7 +22,7 @@ enum Failure {
 }
 
 /// Checks both files once per interval.
-pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Duration) -> Infallible {
+pub(super) async fn watch(server: &Server, wal: &wal::Scrubber, interval: Duration) -> ! {
     let (metrics, health) = (&server.metrics.scrubbing, &server.health);
     let begin_database = || {
         let (backend, mut scrub) = (server.storage.backend.clone(), backend::Scrub::default());

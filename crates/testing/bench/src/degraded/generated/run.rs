@@ -9,7 +9,6 @@
 //! alarm is disarmed. A member that exits and service that does not return are figures, not errors.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -239,7 +238,7 @@ impl Databases {
         }
     }
 
-    async fn sample_forever(&mut self) -> Infallible {
+    async fn sample_forever(&mut self) -> ! {
         loop {
             sleep(POLL).await;
             self.sample();

@@ -269,7 +269,7 @@ impl World {
             source,
             first_revision: History { bumps, ..from.clone() }.source().revision,
         };
-        let record = Some(record).filter(|_| self.setup.without != Without::Record);
+        let record = (self.setup.without != Without::Record).then_some(record);
         self.create_cluster(machine, from, bumps, record);
         Outcome::Done(vec![Step::Start])
     }
