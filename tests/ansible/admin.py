@@ -87,7 +87,7 @@ class Admin:
         require(len(restarted) == count, f"{count} members should restart, but these did: {restarted}")
 
     def _read_files(self) -> set[str]:
-        script = """for path in ~/{pki,backup.key,retcd-setup-unfinished} /etc/{etcd,passwd,systemd/system} /var/lib/dpkg/status; do
+        script = """for path in ~/{pki,backup.key,retcd-{setup*,history*}} /etc/{etcd,passwd,systemd/system} /var/lib/dpkg/status; do
             [ ! -e $path ] || find $path -type f -printf "$HOSTNAME:%p %C@\\n"
         done"""
         return {line for machine in self.network.values() if machine.is_on for line in machine.run(script).splitlines()}

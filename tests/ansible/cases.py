@@ -246,7 +246,7 @@ def outdated(admin: Admin) -> None:
     admin.run("mkdir damaged; cp -a pki backup.key damaged; echo text >damaged/pki/members/etcd-1/peer-key.pem")
     admin.run("sed '/etcd-[23]/d; /7.12[23]/d; s/7.121/7.124/' etcd.yml >second.yml")
     with admin.changing_nothing():
-        admin.play("apply -e retcd_secrets_dir=copy", fails_with="did not come from")
+        admin.play("apply -e retcd_secrets_dir=copy", fails_with="lacks a change of the CAs")
         admin.play("apply -e retcd_secrets_dir=damaged", fails_with="damaged or encrypted")
         admin.play("""apply -e '{"retcd_settings": {"advertise-client-urls": "https://lb:2379"}}'""", fails_with="both advertise")
         admin.play("""apply -e '{"retcd_settings": {"quota-backend-bytes": 100}}'""", fails_with="would stop all writes")
@@ -269,6 +269,23 @@ def outdated(admin: Admin) -> None:
     admin.network["etcd-3"].run("systemctl start etcd")
     with admin.restarting(0):
         admin.play("apply", fails_with="etcdutl reset")
+
+
+def outdated_clone(admin: Admin) -> None:
+    admin.set_vars(retcd_applications=[{"name": "shop", "read": ["/shop/", "/billing/"]}])
+    admin.play("apply")
+    admin.run("mkdir clone; cp etcd.yml retcd-history.txt clone")
+    admin.set_vars(retcd_applications=[{"name": "shop", "read": ["/shop/"]}])
+    admin.play("apply")
+    admin.run("cp clone/* .")
+    with admin.changing_nothing():
+        admin.play("apply --check", fails_with="This inventory is outdated")
+        output = admin.play("apply", fails_with="This inventory is outdated")
+    require("/billing/" not in admin.etcdctl("role get shop"), "the permission is back")
+    line = re.findall(r"\d{6} \S+Z", output)[0]
+    admin.run(f"echo {line} >>retcd-history.txt")
+    admin.play("apply")
+    require("/billing/" in admin.etcdctl("role get shop"), "the printed line does not allow the inventory")
 
 
 def wrong_input(admin: Admin) -> None:
@@ -422,6 +439,7 @@ CASES = [
     Case(member_down),
     Case(rpm, "empty"),
     Case(outdated, members=4),
+    Case(outdated_clone),
     Case(wrong_input),
     Case(occupied, "empty"),
     Case(site, "empty"),

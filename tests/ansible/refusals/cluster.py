@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest import mock
 
 from ansible_collections.retcd.cluster.plugins.module_utils.machine import CONF, RUNTIME, Refusal, hide_secrets, parse_variables
-from ansible_collections.retcd.cluster.plugins.plugin_utils import inventory, plan
+from ansible_collections.retcd.cluster.plugins.plugin_utils import inventory, outdated, plan
 from ansible_collections.retcd.cluster.plugins.plugin_utils.secrets import Secrets
 from ansible_collections.retcd.cluster.plugins.plugin_utils.survey import Survey
 
@@ -70,7 +70,7 @@ class Cluster(Case):
             "runtime": "",
             "files": {},
             "client_ca": "",
-            "certificate": "",
+            "record": {},
             "crls": {},
             "time": time.time(),
             "running_digest": "",
@@ -102,7 +102,7 @@ class Cluster(Case):
     def run_commands(self, goal="apply", **variables):
         for command in self.plan(goal, **variables).commands:
             self.secrets().etcdutl(*command)
-        self.secrets().record_trust()
+        outdated.extend_history(self.survey())
 
     def apply(self):
         """Leaves the machines as a successful run does. m1 is the leader."""
@@ -123,8 +123,8 @@ class Cluster(Case):
                 "runtime": files[str(RUNTIME)].decode(),
                 "files": {path: hashlib.sha256(content).hexdigest() for path, content in files.items()},
                 "client_ca": files["/etc/etcd/pki/client-ca.pem"].decode(),
-                "certificate": files["/etc/etcd/pki/server.pem"].decode(),
-                "crls": {name: base64.b64encode(files[f"/etc/etcd/pki/{name}"]).decode() for name in ["client.crl", "peer.crl"]},
+                "record": outdated.record(survey, max(outdated.history(survey))),
+                "crls": {path: base64.b64encode(content).decode() for path, content in files.items() if path.endswith(".crl")},
                 "running_digest": wanted.digest,
                 "cluster_id": "c1",
             }

@@ -112,12 +112,13 @@ class Secrets(Cluster):
 
     def update_secrets(self):
         action = mock.Mock(**{"hosts.return_value": self.load(), "_task.args": {}, "_task.check_mode": False})
-        secrets_action.ActionModule.act(action, {"__retcd_plan": vars(self.plan())})
+        with mock.patch.object(secrets_action, "Survey", lambda *_: self.survey()):
+            secrets_action.ActionModule.act(action, {"__retcd_plan": vars(self.plan())})
 
     def test_new_secrets_stay_out_of_a_work_tree(self):
         outside = self.move_into_work_tree()
         self.update_secrets()
-        self.assertEqual(sorted(path.name for path in self.directory.iterdir()), [".git", "retcd.deb"])
+        self.assertEqual(sorted(path.name for path in self.directory.iterdir()), [".git", "retcd-history.txt", "retcd.deb"])
         self.assertEqual((self.secrets().pki, self.secrets().check()), (outside / "pki", []))
         shutil.rmtree(self.directory / ".git")
         self.assertEqual(self.secrets().pki, outside / "pki")

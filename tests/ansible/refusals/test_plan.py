@@ -3,7 +3,6 @@
 import shutil
 import socket
 import ssl
-import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from unittest import mock
@@ -158,9 +157,6 @@ class RunningCluster(Cluster):
         self.refuses("pki is missing", secrets_dir="elsewhere")
         with mock.patch.dict(self.infos["m2"], client_ca="-----BEGIN CERTIFICATE-----AA-----END CERTIFICATE-----"):
             self.refuses("trusts none of the CAs")
-        with mock.patch.dict(self.infos["m2"]["files"], {"/etc/etcd/pki/peer-ca.pem": "newer"}):
-            self.refuses("did not come from")
-            self.plan(accept_pki=True)
         key = self.secrets().key
         key.unlink()
         self.plan()
@@ -172,13 +168,12 @@ class RunningCluster(Cluster):
         self.refuses("backup.key is missing")
 
     def go_back_after(self, change):
-        """Applies a change, and then puts the older pki back. As after a revert in git, its history is the newer one."""
+        """Applies a change, and then puts the older pki back."""
         pki = self.secrets().pki
         shutil.copytree(pki, self.directory / "old")
         change()
         self.apply()
         self.plan()
-        shutil.copy(pki / "ansible-history", self.directory / "old")
         shutil.rmtree(pki)
         (self.directory / "old").rename(pki)
 
@@ -189,22 +184,36 @@ class RunningCluster(Cluster):
         self.pki("add-client", "leaked")
         self.go_back_after(lambda: self.pki("revoke", "leaked"))
         for goal, variables in GOALS.items():
-            self.refuses("would admit those keys again", goal, **variables)
+            self.refuses("lacks a revocation", goal, **variables)
         self.pki("revoke", "leaked")
         self.plan()
 
     def test_older_pki_does_not_miss_a_member(self):
         self.go_back_after(lambda: self.add(4))
         self.lose("m4")
-        self.refuses("has the member m4")
-        self.refuses("has the member m4", "remove_member", remove="m4")
+        self.refuses("lacks the key")
+        self.refuses("lacks the key", "remove_member", remove="m4")
         self.plan("remove_member", remove="m4", accept_pki=True)
 
     def test_older_pki_does_not_drop_a_name(self):
-        # Certificates have their time in seconds.
-        time.sleep(1)
         self.go_back_after(lambda: self.pki("renew", "--san", "lb.example.org"))
-        self.refuses("with lb.example.org")
+        self.refuses("lacks the name lb.example.org")
+
+    def refuses_return_before(self, step):
+        self.go_back_after(lambda: self.pki("rotate-ca", step))
+        # The collection of 0.5.0 has left no record.
+        for info in self.infos.values():
+            info["record"] = {}
+        self.refuses("lacks a change of the CAs")
+
+    def test_older_pki_does_not_drop_a_new_ca(self):
+        self.refuses_return_before("trust")
+
+    def test_older_pki_does_not_bring_back_a_retired_ca(self):
+        for step in ["trust", "sign"]:
+            self.pki("rotate-ca", step)
+            self.apply()
+        self.refuses_return_before("finish")
 
     def test_takeover_loses_no_setting(self):
         settings = self.infos["m2"]["settings"]

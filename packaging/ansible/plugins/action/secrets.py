@@ -1,12 +1,14 @@
-"""Runs the plan's commands of etcdutl. With `is_set_up`, it records the end of the cluster's setup instead."""
+"""Runs the plan's commands of etcdutl, and extends the history. With `is_set_up`, it records the end of the cluster's setup instead."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from ..module_utils.machine import Refusal, Result
+from ..plugin_utils import outdated
 from ..plugin_utils.action import Action
 from ..plugin_utils.secrets import Secrets
+from ..plugin_utils.survey import Survey
 
 
 class ActionModule(Action):
@@ -26,7 +28,6 @@ class ActionModule(Action):
             secrets.setup_marker.parent.mkdir(0o700, parents=True, exist_ok=True)
             secrets.setup_marker.touch()
         before = client_certificates(secrets)
-        secrets.record_trust()
         try:
             for command in commands:
                 secrets.etcdutl(*command)
@@ -35,7 +36,9 @@ class ActionModule(Action):
             if not (secrets.pki / "ca").exists():
                 secrets.setup_marker.unlink(missing_ok=True)
             raise
-        secrets.record_trust()
+        survey = Survey(self.hosts(task_vars), task_vars)
+        if outdated.extend_history(survey):
+            self.warn(f"{survey.options['history']} has a new line. Keep that file with the inventory; in git, commit and push both.")
         if commands:
             secrets.record_inventory(str(task_vars.get("inventory_file", "")))
             self.warn(f"Keep a private, current copy of {secrets.pki} and {secrets.key} on another machine.")

@@ -5,10 +5,11 @@ from __future__ import annotations
 import base64
 import json
 import ssl
+from datetime import timezone
 
 from cryptography import x509
 
-from ..module_utils.machine import PKI, Refusal, Result
+from ..module_utils.machine import PKI, RUN_RECORD, Refusal, Result
 from ..plugin_utils import outdated
 from ..plugin_utils.action import Action
 from ..plugin_utils.settings import DATA_DIR
@@ -40,6 +41,10 @@ class ActionModule(Action):
             raise Refusal(f"{survey.secrets.pki} has no folder for {machine.host.name}.")
         else:
             check_certificates(survey, machine)
+            # A member gets its certificates before any other change, so the record goes with them.
+            if not self._task.check_mode:
+                record = outdated.record(survey, max(outdated.history(survey)))
+                files = {str(RUN_RECORD): json.dumps(record, sort_keys=True).encode()} | files
         arguments["files"] = {path: base64.b64encode(content).decode() for path, content in machine.lacks(files).items()}
         return self._call("files", arguments, task_vars) if arguments["files"] else {"changed": False}
 
@@ -50,7 +55,7 @@ class ActionModule(Action):
 def check_certificates(survey: Survey, machine: Machine) -> None:
     """All members get their certificates at once, so unusable ones would stop the whole cluster."""
     # etcdutl may have written the revocation lists again since the plan.
-    outdated.check(survey, machine)
+    outdated.check(survey)
     folder = survey.secrets.pki / "members" / machine.host.name
     urls = survey.secrets.members().get(machine.host.name, [])
     if machine.is_running and machine.host.peer_url not in urls:
@@ -63,10 +68,16 @@ def check_certificates(survey: Survey, machine: Machine) -> None:
             raise Refusal(f"{path} or its key is damaged or encrypted, and was not sent: {error}") from None
         certificate = x509.load_pem_x509_certificate(path.read_bytes())
         is_new = machine.lacks({str(PKI / path.name): path.read_bytes()})
-        if is_new and outdated.valid_until(certificate).timestamp() < machine.info["time"]:
+        if is_new and validity(certificate, "after") < machine.info["time"]:
             raise Refusal(f"{path} has expired, and was not sent. Use the newest copy of pki, or run the playbook retcd.cluster.apply.")
-        if outdated.valid_from(certificate).timestamp() > machine.info["time"]:
+        if validity(certificate, "before") > machine.info["time"]:
             raise Refusal(f"{path} is not yet valid by the member's clock. Correct the clocks, and run `etcdutl pki renew`.")
+
+
+def validity(certificate: x509.Certificate, end: str) -> float:
+    # The first name needs cryptography 42, which deprecates the second.
+    time = getattr(certificate, f"not_valid_{end}_utc", None) or getattr(certificate, f"not_valid_{end}")
+    return float(time.replace(tzinfo=timezone.utc).timestamp())
 
 
 def store_arguments(survey: Survey, machine: Machine, plan: Result) -> Result:

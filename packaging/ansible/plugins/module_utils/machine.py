@@ -21,6 +21,8 @@ RUNTIME = ETC / "runtime.yaml"
 CREDENTIALS = ETC / "s3-credentials"
 # The checksum of the package that was installed last, and the state in which it left the binary.
 PACKAGE_RECORD = ETC / "package.json"
+# The last run that changed the inventory or the pki. See plugin_utils/outdated.py.
+RUN_RECORD = ETC / "last-run.json"
 # This variable of the member has a checksum of all settings that need a restart. Comparing it with that of the running process finds a
 # restart that an interrupted run still owes.
 DIGEST = "RETCD_SETTINGS_DIGEST"

@@ -41,6 +41,7 @@ def inspect(module: AnsibleModule) -> Result:
     has_data = bool(with_data)
     record = json.loads(read(machine.PACKAGE_RECORD) or "{}")
     url = module.params["backup_url"]
+    paths = [CONF, RUNTIME, CREDENTIALS, machine.RUN_RECORD, *PKI.glob("*.*")]
     info = {
         "identity": read(Path("/proc/sys/kernel/random/boot_id")).decode().strip() + os.readlink("/proc/self/ns/net"),
         "address_error": check_address(module.params["address"], is_expected_free=pid == 0 and not settings),
@@ -58,10 +59,10 @@ def inspect(module: AnsibleModule) -> Result:
         "settings": hide_secrets(settings),
         "defaults": hide_secrets(defaults),
         "runtime": read(RUNTIME).decode(errors="replace"),
-        "files": {str(path): hashlib.sha256(read(path)).hexdigest() for path in [CONF, RUNTIME, CREDENTIALS, *PKI.glob("*.*")]},
+        "files": {str(path): hashlib.sha256(read(path)).hexdigest() for path in paths},
         "client_ca": read(PKI / "client-ca.pem").decode(errors="replace"),
-        "certificate": read(PKI / "server.pem").decode(errors="replace"),
-        "crls": {path.name: base64.b64encode(read(path)).decode() for path in PKI.glob("*.crl")},
+        "record": json.loads(read(machine.RUN_RECORD) or "{}"),
+        "crls": {str(path): base64.b64encode(read(path)).decode() for path in PKI.glob("*.crl")},
         "time": time.time(),
         "running_digest": running_digest(pid),
     }

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import os
-import re
 
 import yaml
 
 from ..module_utils.machine import DIGEST, RUNTIME, Refusal
 from . import elsewhere, outdated, ownership
-from .secrets import read_plain
+from .secrets import read_plain, split_certificates
 from .settings import DATA_DIR, RESERVED, Settings
 from .survey import Machine, Survey
 
@@ -37,6 +36,7 @@ def check_cluster(survey: Survey) -> None:
                 "member's name, set retcd_name."
             )
         check_pki(survey, machine)
+    outdated.check(survey)
 
 
 def check_same_inventory(survey: Survey) -> None:
@@ -67,11 +67,10 @@ def check_pki(survey: Survey, machine: Machine) -> None:
             f"{machine.host.host} has data, but {pki} is missing, and new CAs would lock everybody out. Put the folder there, set "
             "retcd_secrets_dir, or see docs/tasks/lost-admin-machine.md."
         )
-    trusted = re.findall(r"(?s)-----BEGIN.*?-----END CERTIFICATE-----", machine.info["client_ca"])
+    trusted = split_certificates(machine.info["client_ca"])
     known = "".join(read_plain(path).decode(errors="replace") for path in pki.glob("ca/client-ca-*[0-9].pem"))
     if trusted and not any(certificate in known for certificate in trusted):
         raise Refusal(f"{machine.host.host} trusts none of the CAs in {pki}. That folder is outdated, or belongs to another cluster.")
-    outdated.check(survey, machine)
 
 
 def check_change(survey: Survey, machine: Machine, wanted: Settings) -> None:

@@ -106,6 +106,8 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
     options = {key.removeprefix("retcd_"): value for key, value in checked.validated_parameters.items()}
 
     directory = Path(variables.get("inventory_dir") or ".").absolute()
+    # Ansible does not read a .txt file as part of an inventory directory.
+    options["history"] = directory / "retcd-history.txt"
     chosen = options["secrets_dir"]
     options["secrets_dir"] = directory / Path(chosen).expanduser() if chosen else default_secrets_dir(directory)
     package = directory / Path(options["package"]).expanduser()

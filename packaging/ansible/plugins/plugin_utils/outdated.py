@@ -1,47 +1,50 @@
-"""Refuses a `pki` that is behind the cluster: an old copy, a stale clone, or one after a revert or a merge in git.
+"""Refuses an inventory or a `pki` that is behind the cluster, because it would give back what was taken away.
 
-Git can change each file of the folder on its own, so what would be sent is compared with what the members have.
+Each member has a record of the last run that changed either: its line in the history beside the inventory, the inventory's checksum, and
+the keys of `pki`. An inventory without that line has not seen the change. The line is written first, so an interrupted run can be repeated.
 """
 
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator
+import re
 from datetime import datetime, timezone
 
 from cryptography import x509
 
-from ..module_utils.machine import PKI, Refusal
-from .secrets import TRUST_FILES
+from ..module_utils.machine import PKI, Refusal, Result, read
+from .secrets import split_certificates
 from .survey import Machine, Survey
 
 
-def check(survey: Survey, machine: Machine) -> None:
-    if survey.options["accept_pki"] or not machine.has_data:
-        return
-    for finding in find(survey, machine):
+def check(survey: Survey) -> None:
+    last, path = survey.last_record(), survey.options["history"]
+    if last and last["run"] not in history(survey) and last["inventory"] != survey.inventory_checksum():
         raise Refusal(
-            f"{finding} Use the newest copy of {survey.secrets.pki}; in git, pull and resolve any conflict. If no copy is newer, see "
-            "'Return to an older backup' in docs/reference/certificates.md, and then add -e retcd_accept_pki=true."
+            f"This inventory is outdated: {path} lacks the cluster's last change. Use the newest copy of both; in git, pull what was "
+            "applied. If there is none, or to undo that change, add this line to that file, and compare with --check --diff before "
+            f"you apply: {last['run']}"
+        )
+    findings = (find_lacking(survey, machine) for machine in survey.reached if machine.has_data)
+    if not survey.options["accept_pki"] and (lacking := next(filter(None, findings), "")):
+        raise Refusal(
+            f"{survey.secrets.pki} lacks {lacking}, which the cluster has. Use its newest copy; in git, pull and resolve any conflict. If "
+            "no copy is newer, see 'Return to an older backup' in docs/reference/certificates.md, and then add -e retcd_accept_pki=true."
         )
 
 
-def find(survey: Survey, machine: Machine) -> Iterator[str]:
-    host, secrets = machine.host.host, survey.secrets
-    present = {machine.info["files"].get(str(PKI / name)) for name in TRUST_FILES} - {None}
-    if present - secrets.trust_history():
-        yield f"{host} has CAs that did not come from this pki, which may trust retired ones."
-    for row in survey.members:
-        # A member has no name before its first start.
-        if row["name"] and not secrets.knows(row["name"], row["peer_urls"]):
-            yield f"The cluster has the member {row['name']}, which this pki lacks, so that would miss revocations."
-    files = secrets.member_files(machine.host.name)
-    for name, content in machine.info["crls"].items():
-        new = files.get(str(PKI / name))
-        if new is not None and revoked_serials(base64.b64decode(content)) - revoked_serials(new):
-            yield f"{host} has revocations that did not come from this pki, which would admit those keys again."
-    if lost := lost_names(machine.info["certificate"].encode(), files.get(str(PKI / "server.pem"), b"")):
-        yield f"{host} has a newer certificate than this pki, with {', '.join(lost)}."
+def find_lacking(survey: Survey, machine: Machine) -> str:
+    """Git can change each file on its own, so the CAs and revocations that would be sent are compared with the member's own."""
+    files = survey.secrets.member_files(machine.host.name)
+    old, new = split_certificates(machine.info["client_ca"]), split_certificates(files.get(str(PKI / "client-ca.pem"), b"").decode())
+    # The oldest CA is first. No retired one may return, and the newest may not go.
+    if set(old) & set(new) and (new[0] not in old or old[-1] not in new):
+        return "a change of the CAs"
+    for path, content in machine.info["crls"].items():
+        if path in files and revoked_serials(base64.b64decode(content)) - revoked_serials(files[path]):
+            return "a revocation"
+    record = survey.last_record() or machine.info["record"]
+    return ", ".join(sorted(set(record.get("pki", [])) - set(survey.secrets.contents()))[:3])
 
 
 def revoked_serials(crl: bytes) -> set[int]:
@@ -52,21 +55,23 @@ def revoked_serials(crl: bytes) -> set[int]:
         return set()
 
 
-def lost_names(present: bytes, new: bytes) -> list[str]:
-    """Returns the names that a return to an older certificate would lose. A damaged one is refused or replaced when it is sent."""
-    try:
-        certificates = [x509.load_pem_x509_certificate(pem) for pem in (present, new)]
-        extensions = [one.extensions.get_extension_for_class(x509.SubjectAlternativeName) for one in certificates]
-    except (ValueError, x509.ExtensionNotFound):
-        return []
-    names = [{str(name.value) for name in extension.value} for extension in extensions]
-    return sorted(names[0] - names[1]) if valid_from(certificates[0]) > valid_from(certificates[1]) else []
+def history(survey: Survey) -> list[str]:
+    """A line starts with its number, so the newest is the greatest. Git may have left conflict markers."""
+    return re.findall(r"\d{6} \S+Z", read(survey.options["history"]).decode(errors="replace"))
 
 
-def valid_from(certificate: x509.Certificate) -> datetime:
-    # The first name needs cryptography 42, which deprecates the second.
-    return getattr(certificate, "not_valid_before_utc", None) or certificate.not_valid_before.replace(tzinfo=timezone.utc)
+def record(survey: Survey, run: str) -> Result:
+    """Returns the record for the members: the last one if nothing differs, or else that of `run`."""
+    last = survey.last_record()
+    own = {"id": survey.secrets.state["id"], "inventory": survey.inventory_checksum(), "pki": survey.secrets.contents()}
+    return last if last | own == last else own | {"run": run}
 
 
-def valid_until(certificate: x509.Certificate) -> datetime:
-    return getattr(certificate, "not_valid_after_utc", None) or certificate.not_valid_after.replace(tzinfo=timezone.utc)
+def extend_history(survey: Survey) -> bool:
+    """Returns whether the file has changed."""
+    number = int(max([survey.last_record().get("run", "0"), *history(survey)])[:6]) + 1
+    run = record(survey, f"{number:06} {datetime.now(timezone.utc):%FT%T.%fZ}")["run"]
+    if is_new := run not in history(survey):
+        with survey.options["history"].open("a") as file:
+            file.write(f"{run}\n")
+    return is_new

@@ -1,4 +1,4 @@
-"""Decides what a playbook does, from the survey alone. Nothing of an earlier run is remembered, so an interrupted one simply continues.
+"""Decides what a playbook does, from the survey alone. No progress of a run is remembered, so an interrupted one simply continues.
 
 The plan has no secret. Whether a member may stop is not part of it: the module `member` asks the cluster just before.
 """

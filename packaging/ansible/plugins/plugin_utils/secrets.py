@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
+import re
 import shutil
 import subprocess
 from datetime import datetime, timedelta, timezone
@@ -15,8 +15,6 @@ from .inventory import Host
 
 Command = list[str]
 
-# The CAs that a member trusts.
-TRUST_FILES = ["client-ca.pem", "peer-ca.pem"]
 # A file that has one of these is encrypted with that tool.
 ENCRYPTED = {b"\0GITCRYPT\0": "git-crypt", b"$ANSIBLE_VAULT;": "Ansible Vault", b'"ENC[AES256_GCM,': "SOPS"}
 
@@ -30,8 +28,6 @@ class Secrets:
         # It exists from before the CAs until the first backup. Without it, `pki` belongs to a cluster that has had data.
         self.setup_marker = directory / "retcd-setup-unfinished"
         self._inventory_record = directory / ".retcd-inventory"
-        # It is inside `pki`, so that each copy has its own.
-        self._history = self.pki / "ansible-history"
         try:
             self.state: Result = json.loads(read_plain(self.pki / "ca/state.json") or "{}")
         except ValueError:
@@ -78,10 +74,6 @@ class Secrets:
         """Returns the peer URLs of the members that have valid certificates."""
         return {name: row["peer_urls"] for name, row in self._holders.items() if row["peer_urls"] and not row["is_revoked"]}
 
-    def knows(self, name: str, peer_urls: list[str]) -> bool:
-        """Whether it has ever had this member, under this name or at these URLs."""
-        return name in self._holders or any(row["peer_urls"] == peer_urls for row in self._holders.values())
-
     def is_revoked(self, name: str) -> bool:
         return bool(self._holders.get(name, {}).get("is_revoked"))
 
@@ -94,15 +86,12 @@ class Secrets:
         paths = sorted((self.pki / "members" / name).glob("*"))
         return {str(PKI / path.name): read_plain(path) for path in paths if path.suffix in (".pem", ".crl") or path.name == "etcdctl.env"}
 
-    def trust_history(self) -> set[str]:
-        """Returns the checksums of the CA files that this folder has now, or has had at any run."""
-        paths = [path for name in TRUST_FILES for path in self.pki.glob(f"members/*/{name}")]
-        return {*read_plain(self._history).decode().split(), *(hashlib.sha256(path.read_bytes()).hexdigest() for path in paths)}
-
-    def record_trust(self) -> None:
-        if new := sorted(self.trust_history() - set(read(self._history).decode().split())):
-            with self._history.open("a") as file:
-                file.write("".join(f"\n{checksum}" for checksum in new))
+    def contents(self) -> list[str]:
+        """Describes its keys, revocations and names. No command of etcdutl takes any of these away."""
+        revoked = self.state["revoked"]
+        keys = {*revoked, *(serial for row in self._holders.values() for serial in row["serials"])}
+        kinds = {"the key": keys, "the revocation of": revoked, "the name": self.state["hosts"]}
+        return sorted(f"{kind} {item}" for kind, items in kinds.items() for item in items)
 
     def command(self, name: str, *arguments: str) -> Command:
         return ["pki", name, str(self.pki), *arguments]
@@ -146,6 +135,10 @@ def read_plain(path: Path) -> bytes:
         if marker in content:
             raise Refusal(f"{path} is encrypted with {tool}. Decrypt the secrets first: docs/tasks/share-with-team.md.")
     return content
+
+
+def split_certificates(pem: str) -> list[str]:
+    return re.findall(r"(?s)-----BEGIN.*?-----END CERTIFICATE-----", pem)
 
 
 def entries(hosts: list[Host]) -> str:

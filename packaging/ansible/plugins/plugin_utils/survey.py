@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -13,6 +14,9 @@ from ..module_utils.machine import Result
 from . import inventory, settings
 from .inventory import Host
 from .secrets import Secrets
+
+# The options that end up in the cluster, besides a host's name, address, package and settings.
+APPLIED = "backup_url environment s3_access_key s3_secret_key applications extra_hosts".split()
 
 
 @dataclass(frozen=True)
@@ -85,6 +89,17 @@ class Survey:
         """Returns the name of the cluster's entry. Before the member's first start, only its certificates have one."""
         names = [name for name, urls in self.secrets.members().items() if urls == row["peer_urls"]]
         return str(row["name"] or next(iter(names), row["id"]))
+
+    def last_record(self) -> Result:
+        """Returns the newest record of a run with this pki, if any. A machine that was off, or is from an image, has an older one."""
+        records = [machine.info["record"] for machine in self.reached]
+        return max((one for one in records if one and one["id"] == self.secrets.state.get("id")), key=lambda one: one["run"], default={})
+
+    def inventory_checksum(self) -> str:
+        """It is the same in each clone."""
+        hosts = [machine.host for machine in self.machines]
+        rows = {host.name: [host.address, host.package_checksum(), host.settings, *map(host.options.get, APPLIED)] for host in hosts}
+        return hashlib.sha256(json.dumps(rows, sort_keys=True).encode()).hexdigest()
 
     def in_use(self, flag: str) -> str:
         """Returns the value of a flag on the members that have data, or else on any."""
