@@ -58,6 +58,11 @@ async function put(client, key, value) {
   return Number((await client.put(key).value(value)).header.revision);
 }
 
+/** The URL of the member with TLS. grpc-js sends the host as the TLS server name, and Node.js refuses an IP address there. */
+function secureUrl() {
+  return `https://${variable('ETCD_TLS_MEMBER').replace('127.0.0.1', 'localhost')}`;
+}
+
 /** A client of the member with TLS, that has this certificate if it is named. */
 function connectSecurely(certificate, options = {}) {
   const read = (name) => readFileSync(join(variable('ETCD_CERTIFICATES'), name));
@@ -65,7 +70,7 @@ function connectSecurely(certificate, options = {}) {
   if (certificate) {
     Object.assign(credentials, { privateKey: read(`${certificate}.key`), certChain: read(`${certificate}.crt`) });
   }
-  return connect(addresses('ETCD_TLS_MEMBER', 'https'), { credentials, ...options });
+  return connect(secureUrl(), { credentials, ...options });
 }
 
 // Every request is made once, at once.
@@ -700,7 +705,7 @@ test('TLS', { timeout: 2 * PATIENCE }, async () => {
   const refused = [
     connectSecurely(null, { faultHandling }),
     connectSecurely('stranger', { faultHandling }),
-    connect(host, { faultHandling }),
+    connect(secureUrl(), { faultHandling }),
     connect(host.replace('https', 'http'), { faultHandling }),
   ];
   for (const client of refused) {
