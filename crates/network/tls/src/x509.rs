@@ -8,7 +8,8 @@
 //! `x509-parser` decodes, and rustls's algorithms check signatures. All input is untrusted: a handshake message limits its size, and
 //! `chain` limits the search. Nothing here does I/O or reads the clock.
 //!
-//! Differs from Go 1.26: see [`Certificate::differences`]. The test `go_chains` compares the two on generated chains.
+//! Differs from Go 1.27: it accepts IPv4-mapped IPv6 addresses, and [`Certificate::differences`] has the rest.
+//! The test `go_chains` compares the two on generated chains.
 
 mod certificate;
 mod chain;

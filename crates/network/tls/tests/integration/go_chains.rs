@@ -78,6 +78,9 @@ async fn tls_verdicts_are_those_of_etcd() {
                 .into_iter()
                 .flat_map(|name| Certificate::read_all(&folder.join(name)).unwrap_or_default())
         };
+        // Go 1.27 refuses to parse such a certificate.
+        let has_mapped_address =
+            case["Notes"].as_array().unwrap().contains(&Value::from("san=ip ::ffff:127.0.0.1"));
         for role in ROLES {
             let is_listed = |error: &str| {
                 let is_about_key = error.contains(" key")
@@ -90,6 +93,7 @@ async fn tls_verdicts_are_those_of_etcd() {
             match (case["Verdicts"][role].as_str().unwrap(), handshake(&case, &folder, role).await)
             {
                 ("", Ok(())) => accepted += 1,
+                (_, Ok(())) if has_mapped_address => listed += 1,
                 ("", Err(error)) if is_listed(&error.to_string()) => listed += 1,
                 (theirs, Err(_)) if !theirs.is_empty() => refused += 1,
                 (theirs, ours) => wrong.push(format!(
