@@ -55,7 +55,7 @@ def fetch(cases: list[str]) -> None:
         image.download(TOOLS / "rpm", ["rpm"])
     if "conventions" in cases:
         # The newest Ansible needs a newer Python than Debian has.
-        for prefix, packages in [(TARGET / "weed", ["seaweedfs"]), (TOOLS / "python", ["python", "pip"])]:
+        for prefix, packages in [(TARGET / "weed", ["seaweedfs"]), (TOOLS / "python", ["python=3.15", "pip"])]:
             if not (prefix / "bin" / prefix.name).exists():
                 call("micromamba", "create", "-y", "-q", "-p", prefix, "-c", "conda-forge", *packages)
         call(TOOLS / "python/bin/pip", "install", "--upgrade", "ansible-core")

@@ -105,7 +105,7 @@ class History:
             times = [time for time, at in self._write_times if start < time < end and endpoint in (None, at)]
         return max(later - earlier for earlier, later in itertools.pairwise([start, *sorted(times), end]))
 
-    def fork(self) -> "History":
+    def fork(self) -> History:
         """Returns the history of a new cluster that is restored to the present state. Later writes must not be in that cluster."""
         fork = History()
         with self._lock:

@@ -12,10 +12,9 @@ import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 Json = dict[str, Any]
-T = TypeVar("T")
 
 HERE = Path(__file__).resolve().parent
 NODE_ADDRESS = "10.244.0.1"
@@ -34,7 +33,7 @@ class NotYet(Exception):
     """A condition does not hold yet. The message says what is missing."""
 
 
-def wait(condition: Callable[[], T]) -> T:
+def wait[T](condition: Callable[[], T]) -> T:
     """Calls a function until it no longer raises `NotYet`."""
     deadline = time.monotonic() + TIMEOUT_S
     while True:

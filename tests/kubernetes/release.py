@@ -14,14 +14,12 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import kube
 from client import SERVICE, Connection, Credentials, Workload, encode, read_and_write
 from history import History, Violation, check_hashes
 from kube import Failure, Json, Namespace, NotYet, require
-
-T = TypeVar("T")
 
 PASSWORD = "root's password"
 
@@ -191,7 +189,7 @@ class Release:
             raise Failure(f"a write failed after retries for {service:.0f} s: {dict(errors)}")
         return f"; longest write pause {anywhere:.1f} s, through the Service {service:.1f} s with {errors.total()} retries"
 
-    def _wait(self, condition: Callable[[], T]) -> T:
+    def _wait[T](self, condition: Callable[[], T]) -> T:
         def checked() -> T:
             self._workload.check()
             return condition()

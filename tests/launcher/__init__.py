@@ -26,7 +26,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType, TracebackType
-from typing import Self, TypeVar
+from typing import Self
 
 # The default limit of a wait. It only ends a test that hangs, so it is far above any latency of a busy machine.
 TIMEOUT_SECONDS = 120.0
@@ -48,7 +48,6 @@ WATCHDOG = "trap '' HUP; read -r line; kill -KILL 0"
 
 Command = Sequence[str | Path]
 Environment = Mapping[str, str]
-T = TypeVar("T")
 
 
 class Failure(Exception):
@@ -272,7 +271,7 @@ class Launcher:
             if status is not None:
                 return status
 
-    def eventually(self, attempt: Callable[[], T], timeout: float = TIMEOUT_SECONDS) -> T:
+    def eventually[T](self, attempt: Callable[[], T], timeout: float = TIMEOUT_SECONDS) -> T:
         """Repeats `attempt` until it raises no AssertionError, and returns its result. After the timeout, it raises the last one."""
         deadline = time.monotonic() + timeout
         while True:

@@ -6,7 +6,6 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parent.parent
@@ -17,8 +16,6 @@ TIMEOUT_SECONDS = 90
 # A playbook needs up to a minute of CPU time, and shares the CPUs with other clusters.
 PLAYBOOK_SECONDS = 900
 PLAYBOOK = re.compile(r"\b(ansible-playbook|ansible etcd|apply)\b")
-
-T = TypeVar("T")
 
 
 class Failure(Exception):
@@ -37,7 +34,7 @@ def call(*command: str | Path) -> str:
     return result.stdout
 
 
-def retry(attempt: Callable[[], T]) -> T:
+def retry[T](attempt: Callable[[], T]) -> T:
     """Repeats a function until it raises no `Failure`."""
     deadline, pause = time.monotonic() + TIMEOUT_SECONDS, 0.05
     while True:

@@ -1,6 +1,5 @@
 """What a control plane machine provides to its static pods: addresses, certificates, separate scheduling, and probes."""
 
-import ctypes
 import json
 import os
 import ssl
@@ -13,7 +12,6 @@ from launcher import TIMEOUT_SECONDS, Command, Environment, Launcher, Process
 
 # The API server refuses to advertise a loopback address. These exist only inside the network namespace.
 ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
-CLONE_NEWNET = 0x40000000
 
 
 def fetch(url: str, tls: ssl.SSLContext, body: object = None) -> str:
@@ -38,9 +36,7 @@ class Host:
         self._create_certificates()
 
     def _enter_network_namespace(self) -> None:
-        # os.unshare needs Python 3.12.
-        if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET) != 0:
-            raise OSError(f"cannot create a network namespace: {os.strerror(ctypes.get_errno())}")
+        os.unshare(os.CLONE_NEWNET)
         self.launcher.run(["ip", "link", "set", "lo", "up"])
         for address in ADDRESSES:
             self.launcher.run(["ip", "address", "add", f"{address}/32", "dev", "lo"])

@@ -11,7 +11,7 @@ class Metrics:
     values: dict[str, float]
 
     @staticmethod
-    def parse(text: str) -> "Metrics":
+    def parse(text: str) -> Metrics:
         values = {}
         for line in text.splitlines():
             if line and not line.startswith("#"):
@@ -19,7 +19,7 @@ class Metrics:
                 values[series] = float(value)
         return Metrics(values)
 
-    def since(self, earlier: "Metrics") -> "Metrics":
+    def since(self, earlier: Metrics) -> Metrics:
         return Metrics({series: value - earlier.values.get(series, 0) for series, value in self.values.items()})
 
     def by(self, name: str, *labels: str) -> dict[str, float]:
