@@ -29,6 +29,16 @@ require() {
     done
 }
 
+# require_version MINIMUM COMMAND ARGUMENT...: the first version number in the command's output must be at least MINIMUM.
+require_version() {
+    local minimum=$1 output
+    require "$2"
+    output=$("${@:2}")
+    if ! [[ $output =~ [0-9]+(\.[0-9]+)* ]] || ! printf '%s\n' "$minimum" "${BASH_REMATCH[0]}" | sort -CV; then
+        fail "$2 must be version $minimum or later, but it prints: $output"
+    fi
+}
+
 apt_install() {
     [ $# -gt 0 ] || return 0
     apt-get -q update
@@ -40,6 +50,20 @@ conda_install() {
     local prefix="$CARGO_TARGET_DIR/$1"
     [ -x "$prefix/bin/$1" ] || micromamba create -y -q -p "$prefix" -c conda-forge "${@:2}"
     PATH="$prefix/bin:$PATH"
+}
+
+# pip_install NAME PACKAGE...: installs packages from PyPI into the virtual environment NAME below the target directory, and adds it
+# to this step's PATH.
+pip_install() {
+    local prefix="$CARGO_TARGET_DIR/$1"
+    [ -x "$prefix/bin/pip" ] || python3 -m venv "$prefix"
+    "$prefix/bin/pip" install --quiet --disable-pip-version-check "${@:2}"
+    PATH="$prefix/bin:$PATH"
+}
+
+# conda-forge's mypy would bring another Python, and put it first in PATH.
+install_python_linters() {
+    pip_install python-linters ruff==0.17.9 mypy==2.5.0
 }
 
 install_test_programs() {
@@ -106,7 +130,11 @@ cluster() {
 }
 
 step_tools() {
-    require cargo python3 micromamba
+    require cargo micromamba npm
+    require_version "$(<.python-version)" python3 --version
+    PATH="$PATH:/usr/local/go/bin" require_version 1.27 go version
+    require_version 25 javac --version
+    require_version 26 node --version
     cargo --version
     local missing=()
     installed age || missing+=(age)
@@ -125,7 +153,6 @@ step_tools() {
     installed mount || missing+=(mount)
     installed faketime || missing+=(faketime)
     installed strace || missing+=(strace)
-    installed go || [ -x /usr/local/go/bin/go ] || missing+=(golang-go)
     installed shellcheck || missing+=(shellcheck)
     # For `manual` and `packages`. Their machines are overlays over this system, so nothing may be installed while they run.
     [ -x /lib/systemd/systemd ] || missing+=(systemd)
@@ -140,10 +167,6 @@ step_tools() {
     installed zsh || missing+=(zsh)
     installed fish || missing+=(fish)
     # For the client libraries.
-    python3 -c 'import venv, ensurepip' 2>/dev/null || missing+=(python3-venv)
-    installed javac || missing+=(default-jdk-headless)
-    installed node || missing+=(nodejs)
-    installed npm || missing+=(npm)
     installed protoc || missing+=(protobuf-compiler)
     [ -f /usr/include/google/protobuf/descriptor.proto ] || missing+=(libprotobuf-dev)
     apt_install "${missing[@]}"

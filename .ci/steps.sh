@@ -14,13 +14,12 @@ step_scripts() {
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml
-    conda_install ruff ruff
+    install_python_linters
     local ruff=(ruff check --no-cache --config tests/kubernetes/ruff.toml) typed=(tests/launcher tests/{start,h2spec,status-page,book,arm64,mutants}/run) path
     typed+=(tests/manual tests/{manual,ansible}/run tests/kubernetes/image.py packaging/book/preprocess.py tests/benchmarks/occupancy)
     typed+=(tests/alerts/dashboard tests/{applications,tools,benchmarks/control-plane}/run)
     "${ruff[@]}" tests/kubernetes/{run,*.py} tests/ansible/*.py tests/{applications,benchmarks/control-plane} "${typed[@]}"
     "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py tests/installations/runtime tests/ansible/refusals
-    conda_install mypy mypy
     # One at a time, because the scripts have the same name.
     for path in "${typed[@]}"; do
         MYPYPATH=tests:tests/ansible:tests/benchmarks/control-plane mypy --strict --cache-dir "$scratch/mypy" "$path"
@@ -32,17 +31,15 @@ step_scripts() {
 # The linters and the type checker on the Ansible collection. They get a copy at the path by which Ansible imports it.
 step_collection() {
     local tools="$CARGO_TARGET_DIR/ansible-lint" copy="$scratch/collection/ansible_collections/retcd/cluster"
-    [ -x "$tools/bin/pip" ] || python3 -m venv "$tools"
-    "$tools/bin/pip" install --quiet --disable-pip-version-check ansible-lint==26.11.0 ansible-core==2.19.15 types-PyYAML
-    conda_install ruff ruff
-    conda_install mypy mypy
+    install_python_linters
+    pip_install ansible-lint ansible-lint==27.1.0 ansible-core==2.22.1 types-PyYAML
     mkdir -p "$copy"
     cp -rLT packaging/ansible "$copy"
     ruff check --no-cache --config tests/kubernetes/ruff.toml packaging/ansible/plugins tests/manual/inventory
     MYPYPATH="$scratch/collection" mypy --strict --config-file "$copy/.mypy.ini" --python-executable "$tools/bin/python" \
         --cache-dir "$scratch/mypy" --explicit-package-bases "$copy/plugins" tests/manual/inventory
     cd "$copy"
-    PATH="$tools/bin:$PATH" ANSIBLE_HOME="$scratch/ansible" ANSIBLE_COLLECTIONS_PATH="$scratch/collection" ansible-lint </dev/null 2>&1 | cat
+    ANSIBLE_HOME="$scratch/ansible" ANSIBLE_COLLECTIONS_PATH="$scratch/collection" ansible-lint </dev/null 2>&1 | cat
 }
 
 # The collection's refusals, without machines. It uses the Ansible of `collection`.
@@ -147,7 +144,6 @@ step_alerts() {
 # The rendered links, the form of the pages, the quoted messages, and the pages that alerts and doctor name.
 step_book() {
     conda_install mdbook mdbook=0.5
-    installed node || conda_install node nodejs
     tests/book/run
 }
 

@@ -19,7 +19,7 @@ jobs:
     outputs:
       steps: ${{ steps.list.outputs.steps }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - id: list
@@ -38,12 +38,12 @@ jobs:
       matrix:
         step: ${{ fromJSON(needs.list.outputs.steps) }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
           # The step `upgrade` builds the last release from the history.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: ${{ runner.temp }}/micromamba
           init-shell: none
@@ -58,7 +58,7 @@ jobs:
       - if: failure()
         run: sudo tar --sparse -czf "$RUNNER_TEMP/logs.tar.gz" -C target long
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: logs-${{ matrix.step }}
           path: ${{ runner.temp }}/logs.tar.gz

@@ -11,7 +11,7 @@ from ..plugin_utils.action import Action
 class ActionModule(Action):
     def act(self, task_vars: Result) -> Result:
         try:
-            result = self._low_level_execute_command("id -u", sudoable=False)  # type: ignore[no-untyped-call]
+            result = self._low_level_execute_command("id -u", sudoable=False)
         except AnsibleConnectionFailure as error:
             self.warn(f"{task_vars['item']['host']} is left out. {error}")
             return {"changed": False, "skipped": True, "is_reached": False}

@@ -21,7 +21,7 @@ author: The retcd authors
 class LookupModule(LookupBase):
     def run(self, terms: list[Any], variables: object = None, **options: object) -> list[Any]:
         name, fallback = terms
-        plugin = {"plugin_type": "connection", "plugin_name": "ssh"} if name.islower() else {}
+        plugin: dict[str, Any] = {"plugin_type": "connection", "plugin_name": "ssh"} if name.islower() else {}
         # This loads the definitions of its options.
         connection_loader.get("ssh", class_only=True)
         value, origin = constants.config.get_config_value_and_origin(name, **plugin)
