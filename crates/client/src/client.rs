@@ -58,7 +58,7 @@ pub struct Options {
     pub server_name: Option<String>,
     /// Name and password. If they are given, [`Client::connect`] authenticates first.
     pub user: Option<(String, String)>,
-    /// Timeout for that first authentication. A proxy gets a part of it before a direct connection is tried too.
+    /// Timeout for that first authentication.
     pub dial_timeout: Duration,
     /// Time without incoming data on a connection after which the client sends a keep-alive ping. At least 10 s, as in gRPC.
     /// Without pings, calls and watches on a frozen member wait for ever.
@@ -214,7 +214,6 @@ impl Client {
             tls: uses_tls.then(|| connector(&options, &pem, &["h2"])).transpose()?,
             tls_without_scheme,
             server_name: options.server_name.clone(),
-            dial_timeout: options.dial_timeout,
             keepalive_time: options.keepalive_time,
             keepalive_timeout: options.keepalive_timeout,
             keepalive_while_idle: options.keepalive_while_idle,

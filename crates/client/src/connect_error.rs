@@ -49,9 +49,9 @@ impl ConnectError {
     pub(crate) fn from_dial(error: DialError) -> Self {
         let kind = match &error {
             DialError::TimedOut { .. } => ConnectErrorKind::TimedOut,
-            DialError::Connect { source, .. } | DialError::Request { source, .. } => {
-                timeout_or(ConnectErrorKind::Unreachable, source)
-            }
+            DialError::Connect { source, .. } => timeout_or(ConnectErrorKind::Unreachable, source),
+            // The server may well be running.
+            DialError::Proxy { .. } => ConnectErrorKind::Other,
             DialError::Lookup(_) | DialError::NoSuitableAddress { .. } => {
                 ConnectErrorKind::Unreachable
             }

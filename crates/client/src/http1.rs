@@ -6,15 +6,12 @@ use bytes::Bytes;
 use dial::Proxies;
 use http_body_util::Full;
 use httpclient::{
-    BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, Probe, Proxy, ResponseBody,
-    SendError, Server, read_body,
+    BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, Proxy, ResponseBody, SendError,
+    Server, read_body,
 };
 use tls::Connector;
 
 use crate::endpoint::{Address, Endpoint};
-
-/// How long a member may take to respond to the probe of a route. Same as the read timeout between members.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A request.
 #[derive(Clone, Debug, Default)]
@@ -133,17 +130,11 @@ async fn connect(
         }
     };
     let tls_name = connection.tls.map(|_| connection.server_name.unwrap_or(host));
-    let total_timeout = Some(connection.timeout.saturating_add(PROBE_TIMEOUT));
-    let probe = Probe { response_timeout: PROBE_TIMEOUT, total_timeout };
     let dialler = Dialler {
-        proxy: Proxy::Environment(Proxies::from_environment(), Some(probe)),
+        proxy: Proxy::Environment(Proxies::from_environment()),
         ..Dialler::new(connection.timeout, connection.tls.cloned())
     };
-    let dialled = dialler.dial(Server { address, tls_name }, dial_error).await;
-    dialled.map_err(|failed| match failed.proxy {
-        Some(_) => HttpError::Connection(failed.to_string()),
-        None => failed.direct,
-    })
+    dialler.dial(Server { address, tls_name }).await.map_err(dial_error)
 }
 
 fn dial_error(error: DialError) -> HttpError {

@@ -11,7 +11,7 @@
 //!   only if the server certainly never processed them, so that no write takes effect twice.
 //! - **Watches and lease keep-alives** resume after a lost connection, without gaps or duplicates, or end with an error. The timeout
 //!   ends a request, never a watch, a keep-alive or the wait for a lock.
-//! - **Proxies**: connections go through `HTTPS_PROXY` unless `NO_PROXY` lists the host, and directly if the proxy fails.
+//! - **Proxies**: connections go through `HTTPS_PROXY` unless `NO_PROXY` lists the host. They fail if the proxy fails.
 //! - **Metadata**: every call has `client-api-version`; calls that require a leader have `hasleader`.
 //!
 //! - **TLS** depends on the scheme of each endpoint: `https` uses TLS, `http` never does. Endpoints without a scheme are
@@ -45,6 +45,7 @@ mod maintenance;
 mod metrics;
 mod operations;
 mod preface;
+mod proxy_warning;
 mod requests;
 pub mod retry;
 mod session;
@@ -56,7 +57,7 @@ pub use bytes::Bytes;
 pub use client::{Client, Options, Streaming};
 pub use concurrency::Held;
 pub use connect_error::ConnectErrorKind;
-pub use dial::{ProxyFailure, Service as SrvRecord, on_proxy_warning};
+pub use dial::Service as SrvRecord;
 pub use endpoint::{Address, Endpoint, Scheme};
 pub use error::{Error, Result};
 pub use http1::{HttpConnection, HttpError, HttpRequest, HttpResponse, send_http1};
@@ -66,6 +67,7 @@ pub use lease::{KeepAlive, KeepAliveSender};
 pub use proto::etcdserverpb::compare::CompareResult;
 pub use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 pub use proto::{authpb, etcdserverpb, mvccpb, v3electionpb, v3lockpb};
+pub use proxy_warning::{ProxyFailure, on_proxy_warning};
 pub use requests::{Condition, Delete, Get, Keys, Operation, Put, Txn, WatchKeys};
 pub use retry::{FailedAttempt, Observer};
 pub use rpc::errors::Error as EtcdError;

@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use dial::{Protocol, Proxies, Route, Target};
+use dial::{Protocol, Proxies, Target};
 use http::uri::{Authority, PathAndQuery, Scheme as UriScheme};
 use hyper::client::conn::http2::{Connection, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -84,8 +84,6 @@ pub(crate) struct Dialing {
     pub(crate) tls_without_scheme: bool,
     /// The name that certificates must have, in place of the endpoint's.
     pub(crate) server_name: Option<String>,
-    /// How long callers wait for a connection. The fallback from a proxy starts well within it.
-    pub(crate) dial_timeout: Duration,
     pub(crate) keepalive_time: Option<Duration>,
     pub(crate) keepalive_timeout: Duration,
     /// Whether connections without active calls are pinged too.
@@ -401,15 +399,7 @@ type Driver<S = tls::Stream> = Connection<TokioIo<Watched<S>>, Body, TokioExecut
 
 async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver), ConnectError> {
     match &endpoint.address {
-        Address::Tcp(address) => {
-            let (host, port) = split_address(address)?;
-            let target = Target { protocol: Protocol::Grpc, host: host.to_owned(), port };
-            let attempt = |route| dial_route(route, host, endpoint, dialing);
-            let dialled =
-                Proxies::from_environment().dial(target, dialing.dial_timeout, attempt).await;
-            dialled
-                .map_err(|error| ConnectError { kind: error.direct.kind, text: error.to_string() })
-        }
+        Address::Tcp(address) => dial_tcp(address, endpoint, dialing).await,
         Address::Unix(path) => {
             let name = path.display().to_string();
             let stream = tls::Socket::connect_unix(path).await.map_err(|error| {
@@ -428,12 +418,14 @@ async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver),
     }
 }
 
-async fn dial_route(
-    route: Route,
-    host: &str,
+async fn dial_tcp(
+    address: &str,
     endpoint: &Endpoint,
     dialing: &Dialing,
 ) -> Result<(Ready, Driver), ConnectError> {
+    let (host, port) = split_address(address)?;
+    let target = Target { protocol: Protocol::Grpc, host: host.to_owned(), port };
+    let route = Proxies::from_environment().route(target).map_err(ConnectError::from_dial)?;
     let stream = route.connect(None, CONNECT_TIMEOUT).await.map_err(ConnectError::from_dial)?;
     let local = stream.local_addr().map(|a| a.to_string()).unwrap_or_default();
     let peer = stream.peer_addr().map(|a| a.to_string()).unwrap_or_default();

@@ -28,7 +28,6 @@ use std::ffi::OsString;
 
 /// Runs one invocation and returns the exit code of the process. The binary was built from `commit`.
 pub fn run(arguments: Vec<OsString>, commit: &str) -> i32 {
-    client::on_proxy_warning(log::proxy_warning);
     let asked_for = std::env::var_os("ETCDCTL_API").unwrap_or_default();
     if asked_for == "2" {
         return v2::run(arguments);

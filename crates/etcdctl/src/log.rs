@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use client::{ConnectionEvent, ProxyFailure};
+use client::ConnectionEvent;
 
 use crate::terminal;
 
@@ -51,13 +51,6 @@ impl Line {
     fn pair(&mut self, key: &str, value: &str) {
         self.text.push_str(&format!("{}:{}", quoted(key), quoted(value)));
     }
-}
-
-/// Prints the warning that the proxy of the environment has failed.
-pub(crate) fn proxy_warning(failure: &ProxyFailure) {
-    Line::new("warn", Some("etcd-client"), "etcdctl/log.rs", ProxyFailure::WARNING)
-        .text("error", &failure.to_string())
-        .print();
 }
 
 /// Prints a change of the connection to an address.

@@ -148,7 +148,6 @@ async fn seconds_until_keepalive_timeout(pause_seconds: u64, updates: u32) -> u6
         tls: None,
         tls_without_scheme: false,
         server_name: None,
-        dial_timeout: Duration::ZERO,
         keepalive_time: Some(Duration::from_secs(10)),
         keepalive_timeout: Duration::from_secs(6),
         keepalive_while_idle: false,

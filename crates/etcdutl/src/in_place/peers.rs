@@ -90,7 +90,10 @@ pub(super) enum Others {
 impl Others {
     fn of(peers: &[Peer]) -> Self {
         let may_run = |peer: &Peer| match &peer.reply {
-            Reply::Silent(error) => !error.contains("connection refused"),
+            // The refusal of an HTTP proxy says nothing about the member.
+            Reply::Silent(error) => {
+                !error.contains("connection refused") || error.contains("proxyconnect")
+            }
             Reply::Waiting(_) | Reply::Running { .. } => false,
         };
         if peers.is_empty() || peers.iter().any(may_run) { Self::Unknown } else { Self::Stopped }

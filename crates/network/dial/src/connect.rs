@@ -45,13 +45,15 @@ pub enum DialError {
         /// The host.
         host: String,
     },
-    /// A proxy did not open a tunnel, or the probe of a route failed.
-    #[error("{request}: {}", gotext::system_error(source))]
-    Request {
-        /// The request that failed.
-        request: &'static str,
-        /// The underlying error.
-        source: io::Error,
+    /// The proxy cannot be used, cannot be reached, or did not open a tunnel. This says nothing about the target.
+    #[error("proxyconnect {target} through the proxy of {variable}: {reason}")]
+    Proxy {
+        /// The variable that names the proxy.
+        variable: &'static str,
+        /// `host:port` of the target.
+        target: String,
+        /// The failure, without the proxy's credentials.
+        reason: String,
     },
 }
 

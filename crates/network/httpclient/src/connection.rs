@@ -25,7 +25,6 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub struct Connection<B> {
     sender: SendRequest<B>,
     forwarding: Forwarding,
-    is_retired: bool,
     task: DriverTask,
 }
 
@@ -74,7 +73,7 @@ where
         builder.title_case_headers(case == HeaderCase::Title);
         let (sender, driver) = builder.handshake(TokioIo::new(dialled.stream)).await?;
         let task = DriverTask(tokio::spawn(driver));
-        Ok(Self { sender, forwarding: dialled.forwarding, is_retired: false, task })
+        Ok(Self { sender, forwarding: dialled.forwarding, task })
     }
 
     /// Sends the only request of this connection, and waits for the head of the response. The response body keeps the
@@ -129,21 +128,10 @@ impl<B> Connection<B> {
         }
     }
 
-    /// Returns the proxy that forwards the requests, if any.
-    #[must_use]
-    pub fn forwarding(&self) -> &Forwarding {
-        &self.forwarding
-    }
-
-    /// Marks the connection as unfit for further requests. The current response can still be read.
-    pub fn retire(&mut self) {
-        self.is_retired = true;
-    }
-
-    /// Returns true unless the connection is closed or retired.
+    /// Returns true unless the connection is closed.
     #[must_use]
     pub fn is_reusable(&self) -> bool {
-        !self.is_retired && !self.sender.is_closed()
+        !self.sender.is_closed()
     }
 }
 

@@ -1,17 +1,16 @@
 //! Opens the connection below HTTP: a TCP or Unix socket, through a proxy if there is one, then TLS.
 
-use std::fmt;
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dial::{Protocol, Route, Target, Unreachable, socket};
+use dial::{Protocol, Target, socket};
 use tls::{Connector, Socket, Stream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::{Forwarding, Probe, Proxy};
+use crate::{Forwarding, Proxy};
 
 /// The settings for new connections. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -55,7 +54,7 @@ pub struct Dialled {
     pub forwarding: Forwarding,
 }
 
-/// Reasons why a route to a server failed.
+/// Reasons why there is no connection to a server.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// The host or its proxy cannot be resolved or reached.
@@ -72,9 +71,6 @@ pub enum DialError {
     /// The proxy of [`Proxy::Tunnel`] did not open the tunnel.
     #[error(transparent)]
     Tunnel(io::Error),
-    /// The probe took longer than [`Probe::total_timeout`].
-    #[error("i/o timeout")]
-    ProbeTimedOut,
     /// The TLS handshake failed.
     #[error(transparent)]
     Handshake(io::Error),
@@ -90,57 +86,29 @@ impl Dialler {
         Self { connect_timeout, tls, tls_timeout: None, from: None, proxy: Proxy::None }
     }
 
-    /// Connects to a server. `convert` makes the caller's error from that of a route; the warning about a proxy quotes its text.
+    /// Connects to a server.
     ///
     /// # Errors
-    /// All routes failed.
-    pub async fn dial<E: fmt::Display>(
-        &self,
-        server: Server<'_>,
-        convert: impl Fn(DialError) -> E,
-    ) -> Result<Dialled, Unreachable<E>> {
+    /// See [`DialError`].
+    pub async fn dial(&self, server: Server<'_>) -> Result<Dialled, DialError> {
         let stream = match (server.address, &self.proxy) {
-            (Address::Unix(path), _) => self.open_unix(path, server).await,
+            (Address::Unix(path), _) => self.open_unix(path, server).await?,
             (Address::Tcp(host, port), Proxy::None) => {
                 let connecting = dial::connect_from(self.from, host, port, self.connect_timeout);
-                self.open_tcp(connecting, server).await
+                self.open_tcp(connecting, server).await?
             }
             (Address::Tcp(host, port), Proxy::Tunnel(tunnel)) => {
                 let connecting = tunnel.open(self, server.target(host, port));
-                self.open_tcp(connecting, server).await
+                self.open_tcp(connecting, server).await?
             }
-            (Address::Tcp(host, port), Proxy::Environment(proxies, probe)) => {
-                let convert = &convert;
-                let attempt = |route| async move {
-                    self.attempt(route, *probe, server).await.map_err(convert)
-                };
-                return proxies
-                    .dial(server.target(host, port), self.connect_timeout, attempt)
-                    .await;
+            (Address::Tcp(host, port), Proxy::Environment(proxies)) => {
+                let route = proxies.route(server.target(host, port))?;
+                let connecting = route.connect(self.from, self.connect_timeout);
+                let stream = self.open_tcp(connecting, server).await?;
+                return Ok(Dialled { stream, forwarding: Forwarding::new(route) });
             }
         };
-        match stream {
-            Ok(stream) => Ok(Dialled { stream, forwarding: Forwarding::default() }),
-            Err(error) => Err(Unreachable { direct: convert(error), proxy: None }),
-        }
-    }
-
-    /// Connects on a route. If there is another route, a probe on a separate connection must succeed first.
-    async fn attempt(
-        &self,
-        route: Route,
-        probe: Option<Probe>,
-        server: Server<'_>,
-    ) -> Result<Dialled, DialError> {
-        let open = || self.open_tcp(route.connect(self.from, self.connect_timeout), server);
-        if let Some(probe) = probe.filter(|_| route.has_alternative()) {
-            let probing = async {
-                route.probe(open().await?, probe.response_timeout).await.map_err(DialError::Tcp)
-            };
-            within(probe.total_timeout, probing).await.ok_or(DialError::ProbeTimedOut)??;
-        }
-        let stream = open().await?;
-        Ok(Dialled { stream, forwarding: Forwarding::new(route) })
+        Ok(Dialled { stream, forwarding: Forwarding::default() })
     }
 
     async fn open_tcp<E: Into<DialError>>(

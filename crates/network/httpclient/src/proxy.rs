@@ -1,7 +1,6 @@
 //! The choice of a proxy, and the form that requests need on their way through it.
 
 use std::io;
-use std::time::Duration;
 
 use dial::{Protocol, Proxies, Route, Target};
 use http::{HeaderValue, Request, header};
@@ -18,20 +17,10 @@ const TUNNEL_HEAD_BYTES_MAX: usize = 8 * 1024;
 pub enum Proxy {
     /// Connections are direct, whatever the environment says.
     None,
-    /// The proxies of `HTTP_PROXY` and `HTTPS_PROXY`, with a fallback to a direct connection. Only etcd members pass the probe.
-    /// Without a probe, the first route that connects is used.
-    Environment(Proxies, Option<Probe>),
-    /// A tunnel through this proxy, without a fallback.
+    /// The proxies of `HTTP_PROXY` and `HTTPS_PROXY`.
+    Environment(Proxies),
+    /// A tunnel through this proxy.
     Tunnel(Tunnel),
-}
-
-/// The timeouts for checking that a route leads to an etcd member ([`Route::probe`]).
-#[derive(Debug, Clone, Copy)]
-pub struct Probe {
-    /// Time for the response.
-    pub response_timeout: Duration,
-    /// Time for connecting, the TLS handshake and the response together.
-    pub total_timeout: Option<Duration>,
 }
 
 /// A proxy that opens tunnels. It is reached without TLS.
@@ -116,12 +105,5 @@ impl Forwarding {
             request.headers_mut().insert(header::PROXY_AUTHORIZATION, login);
         }
         Ok(())
-    }
-
-    /// Makes the next connection to this server prefer the direct route.
-    pub fn report_failure(&self, reason: &str) {
-        if let Some(route) = &self.0 {
-            route.report_failure(reason);
-        }
     }
 }

@@ -1,6 +1,5 @@
 //! Tests against scripted servers on loopback.
 
-use std::convert::identity;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,7 +31,7 @@ fn get() -> Request<Full<Bytes>> {
 }
 
 async fn open(dialler: &Dialler, server: Server<'_>) -> Connection<Full<Bytes>> {
-    let dialled = dialler.dial(server, identity).await.unwrap();
+    let dialled = dialler.dial(server).await.unwrap();
     Connection::start(dialled, HeaderCase::Title).await.unwrap()
 }
 
@@ -127,13 +126,11 @@ async fn proxy_of_the_environment_gets_the_whole_url_and_its_login() {
     let (proxy, port) = listen().await;
     let url = format!("http://me:s%3Acret@127.0.0.1:{port}");
     let proxies = Proxies::from_variables(|name| (name == "HTTP_PROXY").then(|| url.clone()));
-    let dialler =
-        Dialler { proxy: Proxy::Environment(proxies, None), ..Dialler::new(TIMEOUT, None) };
-    // Loopback addresses have no proxy, but 0.0.0.0 has. The direct route leads to this port, which refuses connections.
+    let dialler = Dialler { proxy: Proxy::Environment(proxies), ..Dialler::new(TIMEOUT, None) };
+    // Loopback addresses have no proxy, but 0.0.0.0 has.
     let port = testenv::reserve_address().unwrap().port();
     let server = Server { address: Address::Tcp("0.0.0.0", port), tls_name: None };
     let connection = open(&dialler, server).await;
-    assert!(connection.forwarding().has_proxy());
     let mut accepted = proxy.accept().await.unwrap().0;
     let (response, head) = tokio::join!(connection.send(get()), respond(&mut accepted, OK));
     assert_eq!(response.unwrap().status(), 200);
@@ -182,7 +179,7 @@ async fn tunnel_fails_with_the_reason_of_the_proxy() {
         let (proxy, port) = listen().await;
         let dialler = Dialler { proxy: tunnel_at(port), ..Dialler::new(TIMEOUT, None) };
         let serving = async { respond(&mut proxy.accept().await.unwrap().0, response).await };
-        let (dialled, _) = tokio::join!(dialler.dial(plain(port), identity), serving);
+        let (dialled, _) = tokio::join!(dialler.dial(plain(port)), serving);
         assert_eq!(dialled.unwrap_err().to_string(), expected);
     }
 }
@@ -196,6 +193,6 @@ async fn tls_needs_a_connector_and_a_server_that_responds() {
     for (tls, expected) in [(None, "no certificates"), (Some(connector), "i/o timeout")] {
         let tls_timeout = Some(Duration::from_millis(10));
         let dialler = Dialler { tls_timeout, ..Dialler::new(TIMEOUT, tls) };
-        assert_eq!(dialler.dial(server, identity).await.unwrap_err().to_string(), expected);
+        assert_eq!(dialler.dial(server).await.unwrap_err().to_string(), expected);
     }
 }

@@ -11,7 +11,6 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use bytes::Bytes;
-use dial::{Protocol, Target};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use httpclient::{BodyError, SendError, read_body};
@@ -21,7 +20,7 @@ use inbound::descriptors::{Permit, Reserve};
 use locks::Mutex;
 use tokio::time::timeout;
 
-use super::dial::{Connection, DialError, Dialler, address_of, is_refusal};
+use super::dial::{Connection, DialError, Dialler, address_of};
 use super::{CLUSTER_ID, Url, UrlError, cluster_header, id_header};
 
 /// Largest accepted response. Responses are small: a list of members, or a status.
@@ -250,13 +249,7 @@ impl PeerClient {
                 }
             };
             match connection.try_send(request).await {
-                Ok(response) => {
-                    if is_refusal(connection.forwarding(), &response) {
-                        // The next request chooses its route again.
-                        connection.retire();
-                    }
-                    return Ok((response, connection));
-                }
+                Ok(response) => return Ok((response, connection)),
                 // The peer had closed the idle connection and nothing was written, so try another connection.
                 Err(failed) => match failed.unsent {
                     Some(unsent) if is_kept => request = unsent,
@@ -287,15 +280,6 @@ impl PeerClient {
     /// Closes all idle connections.
     pub(super) fn close_idle(&self) {
         self.idle.lock().clear();
-    }
-
-    /// Makes the next request to `url` prefer a direct connection, if the URL has a proxy.
-    pub(super) fn avoid_proxy(&self, url: &Url, reason: &str) {
-        let protocol = if url.is_secure() { Protocol::Https } else { Protocol::Http };
-        let target = Target { protocol, host: url.host().to_owned(), port: url.port() };
-        if url.socket_path().is_none() && self.dialler.proxies.report_failure(&target, reason) {
-            self.idle.lock().remove(url);
-        }
     }
 
     /// Closes the idle connections for which the reserve has no room, the oldest of each URL first.

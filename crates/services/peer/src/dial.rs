@@ -1,15 +1,13 @@
 //! Dials other members. All connections to them are made here.
 //!
-//! If the environment names a proxy for a member, each new connection is preceded by a probe of its route (`dial::Proxies`).
-//! A proxy that passes the probe may still reject or buffer other requests. [`is_refusal`] and [`Dialler::head_timeout`] detect that.
+//! A connection goes through the proxy that the environment names for the member (`dial::Proxies`), as in etcd.
 
 use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dial::{Proxies, ProxyFailure, Unreachable};
-use http::Response;
-use httpclient::{Address, Dialled, Forwarding, HeaderCase, Probe, Proxy, Server};
+use dial::Proxies;
+use httpclient::{Address, Dialled, HeaderCase, Proxy, Server};
 use tls::Connector;
 
 use super::{Timeouts, Url, UrlError};
@@ -26,7 +24,7 @@ pub enum DialError {
     /// The URL cannot be dialled.
     #[error(transparent)]
     Url(#[from] UrlError),
-    /// The host's name cannot be resolved, or no address of the host can be reached.
+    /// The host's name cannot be resolved, no address of the host can be reached, or its proxy fails.
     #[error(transparent)]
     Tcp(#[from] dial::DialError),
     /// The Unix socket cannot be reached.
@@ -59,14 +57,6 @@ pub enum DialError {
     /// The HTTP connection could not be set up.
     #[error("{}", super::innermost(.0))]
     Http(#[from] hyper::Error),
-    /// Neither the proxy nor a direct connection works.
-    #[error("{direct} ({proxy})")]
-    Proxy {
-        /// The error of the direct connection.
-        direct: Box<DialError>,
-        /// The failure of the proxy.
-        proxy: ProxyFailure,
-    },
 }
 
 impl DialError {
@@ -83,7 +73,7 @@ impl DialError {
             Cause::NoConnector => Self::NotSecured { address: address_of(url) },
             Cause::Tcp(error) => Self::Tcp(error),
             Cause::Unix { path, source } => Self::Unix { path: path.display().to_string(), source },
-            Cause::Tunnel(_) | Cause::ProbeTimedOut => Self::Tunnel(error),
+            Cause::Tunnel(_) => Self::Tunnel(error),
         }
     }
 }
@@ -133,48 +123,22 @@ impl Dialler {
     }
 
     pub(crate) async fn dial(&self, url: &Url) -> Result<Dialled, DialError> {
-        let probe = Probe { response_timeout: self.timeouts.read, total_timeout: None };
         let dialler = httpclient::Dialler {
             connect_timeout: self.limit,
             tls: self.tls.clone(),
             tls_timeout: Some(self.timeouts.read),
             from: self.from,
-            proxy: Proxy::Environment(self.proxies.clone(), Some(probe)),
+            proxy: Proxy::Environment(self.proxies.clone()),
         };
         let address = url.socket_path().map_or(Address::Tcp(url.host(), url.port()), Address::Unix);
         let server = Server { address, tls_name: url.is_secure().then(|| url.tls_name()) };
-        let dialled = dialler.dial(server, |error| DialError::new(error, url)).await;
-        dialled.map_err(|failed| match failed {
-            Unreachable { direct, proxy: None } => direct,
-            Unreachable { direct, proxy: Some(proxy) } => {
-                DialError::Proxy { direct: Box::new(direct), proxy }
-            }
-        })
+        dialler.dial(server).await.map_err(|error| DialError::new(error, url))
     }
 
     /// Connects and starts HTTP/1.1.
     pub(crate) async fn connect(&self, url: &Url) -> Result<Connection, DialError> {
         Ok(Connection::start(self.dial(url).await?, HEADER_CASE).await?)
     }
-
-    /// Returns how long to wait for the head of a stream. A proxy that buffers responses never sends it, and the member's messages
-    /// are lost meanwhile. So a proxy only gets the dial timeout.
-    pub(crate) fn head_timeout(&self, forwarding: &Forwarding) -> Duration {
-        let read = self.timeouts.read;
-        if forwarding.has_proxy() { read.min(self.limit) } else { read }
-    }
-}
-
-/// Returns true, and reports the proxy, if a response is the proxy's own error.
-pub(crate) fn is_refusal<B>(forwarding: &Forwarding, response: &Response<B>) -> bool {
-    let status = response.status().as_u16();
-    let is_refusal = forwarding.has_proxy()
-        && matches!(status, 403 | 405 | 407 | 411 | 413 | 501..=504)
-        && !response.headers().contains_key("x-etcd-cluster-id");
-    if is_refusal {
-        forwarding.report_failure(&format!("status {status}"));
-    }
-    is_refusal
 }
 
 #[cfg(test)]

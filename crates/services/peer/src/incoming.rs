@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use axum::body::Body as RequestBody;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use httpclient::Dialled;
 use httpclient::streaming::{self, BodyStart};
-use httpclient::{Dialled, Forwarding};
 use raft::NodeId;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout};
 
 use super::codec::{Decoder, StreamKind};
-use super::dial::{DialError, is_refusal};
+use super::dial::DialError;
 use super::headers::{RAFT_TO, claim};
 use super::status::{LogThrottle, Status};
 use super::stream_reader::{LastRead, ReadError, StreamReader};
@@ -142,14 +142,8 @@ impl Incoming {
         let Dialled { stream: mut socket, forwarding } = dialler.dial(url).await?;
         self.shared.callers.record_dialled(self.peer.0, dialler, &socket);
         forwarding.prepare(&mut request)?;
-        let answer = async { Ok(streaming::open(&mut socket, request).await?) };
-        let answered = timeout(dialler.head_timeout(&forwarding), answer).await;
-        let response = answered.unwrap_or(Err(AskError::TimedOut)).inspect_err(|error| {
-            forwarding.report_failure(&format!("no response to a stream request: {error}"));
-        })?;
-        if is_refusal(&forwarding, &response) {
-            return Err(AskError::Status(response.status()));
-        }
+        let answered = timeout(dialler.timeouts.read, streaming::open(&mut socket, request)).await;
+        let response = answered.map_err(|_| AskError::TimedOut)??;
         // Checked after the request, because the peer may be waiting for a request of this member in the same way.
         if !self.shared.callers.admits(self.peer.0) {
             return Err(AskError::NotAdmitted);
@@ -159,11 +153,9 @@ impl Incoming {
         if !self.shared.identity.is_same_cluster(&head.headers)
             && head.status != StatusCode::PRECONDITION_FAILED
         {
-            let error = AskError::Foreign(head.status);
-            forwarding.report_failure(&error.to_string());
-            return Err(error);
+            return Err(AskError::Foreign(head.status));
         }
-        let stream = Stream { socket, body, forwarding };
+        let stream = Stream { socket, body };
         if !self.shared.identity.is_streaming(&head.headers) {
             return Err(AskError::NoStreams);
         }
@@ -189,12 +181,9 @@ impl Incoming {
             remote_peer_id = %self.peer,
             "established TCP streaming connection with remote peer"
         );
-        let Stream { socket, body, forwarding } = stream;
+        let Stream { socket, body } = stream;
         let last_read = Arc::new(LastRead::new());
         let Err(ended) = self.deliver_all(socket, body, &last_read).await;
-        if matches!(ended, ReadError::TimedOut) || !last_read.has_data() {
-            forwarding.report_failure(&format!("the stream delivers no data: {ended}"));
-        }
         tracing::warn!(
             stream_reader_type = %self.kind,
             local_member_id = %self.shared.identity.member_id,
@@ -241,7 +230,6 @@ impl Incoming {
 struct Stream {
     socket: tls::Stream,
     body: BodyStart,
-    forwarding: Forwarding,
 }
 
 impl Stream {

@@ -118,8 +118,6 @@ impl Sending {
                     error = %error,
                     "failed to send database snapshot"
                 );
-                // A proxy that passes all other requests may still limit the size or duration of an upload.
-                self.shared.client.avoid_proxy(&url, "failed to send a snapshot");
             }
         }
     }

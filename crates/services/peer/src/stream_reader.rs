@@ -47,10 +47,6 @@ impl LastRead {
         Self { opened: Instant::now(), nanoseconds: AtomicU64::new(0) }
     }
 
-    pub(crate) fn has_data(&self) -> bool {
-        self.nanoseconds.load(Ordering::Relaxed) > 0
-    }
-
     /// Returns for how long the stream has been silent.
     pub(crate) fn elapsed(&self) -> Duration {
         (self.opened + Duration::from_nanos(self.nanoseconds.load(Ordering::Relaxed))).elapsed()
@@ -58,7 +54,7 @@ impl LastRead {
 
     fn update(&self) {
         let nanoseconds = u64::try_from(self.opened.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.nanoseconds.store(nanoseconds.max(1), Ordering::Relaxed);
+        self.nanoseconds.store(nanoseconds, Ordering::Relaxed);
     }
 }
 

@@ -196,7 +196,7 @@ impl Web {
         let server =
             Server { address: Address::Tcp(host, port), tls_name: is_secure.then_some(host) };
         let dialler = Dialler::new(METRICS_LIMIT, self.shared.connector.clone());
-        let dialled = dialler.dial(server, text).await.map_err(text)?;
+        let dialled = dialler.dial(server).await.map_err(text)?;
         let request = http::Request::get("/metrics")
             .header(header::HOST, &address)
             .header(header::CONNECTION, "close")

@@ -149,11 +149,11 @@ impl Transport {
         // Plain requests never use a proxy: it would see the credentials of metadata services.
         if is_secure {
             dialler.tls = Some(self.tls.clone().map_err(|e| failure(HttpErrorKind::Unknown, e))?);
-            dialler.proxy = Proxy::Environment(self.proxies.clone(), None);
+            dialler.proxy = Proxy::Environment(self.proxies.clone());
         }
         let server =
             Server { address: Address::Tcp(host, port), tls_name: is_secure.then_some(host) };
-        let dialled = dialler.dial(server, |error| error).await;
+        let dialled = dialler.dial(server).await;
         let dialled = dialled.map_err(|error| failure(HttpErrorKind::Connect, error))?;
         let started = Connection::start(dialled, HeaderCase::Lower).await;
         started.map_err(|error| failure(HttpErrorKind::Connect, error))

@@ -11,7 +11,6 @@
 //!
 //! Upstream: `client/v2/client.go` (3.5.30), which uses Go's HTTP library.
 
-use std::convert::identity;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -165,12 +164,11 @@ impl HttpClient {
         let dialler = Dialler { proxy, ..Dialler::new(DIAL_LIMIT, Some(self.connector.clone())) };
         let tls_name = url.is_secure.then_some(url.host.as_str());
         let server = Server { address: Address::Tcp(&url.host, url.port), tls_name };
-        dialler.dial(server, identity).await.map_err(|failed| match failed.direct {
+        dialler.dial(server).await.map_err(|failed| match failed {
             // This text includes its cause already.
             DialError::Tcp(error) => HttpError::Broken(error.to_string()),
             error @ (DialError::Unix { .. }
             | DialError::Tunnel(_)
-            | DialError::ProbeTimedOut
             | DialError::Handshake(_)
             | DialError::NoConnector) => broken(&error),
         })

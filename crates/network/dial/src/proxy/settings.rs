@@ -48,11 +48,16 @@ impl Settings {
         let address = without_zone.parse().ok().map(|address: IpAddr| address.to_canonical());
         let is_local =
             host.is_empty() || host == "localhost" || address.is_some_and(|ip| ip.is_loopback());
-        // Such a host does not exist, and would break the request line.
-        let is_malformed = !host.bytes().all(|byte| byte.is_ascii_graphic());
         let is_excepted =
             self.exceptions.iter().any(|exception| exception.matches(&host, address, target.port));
-        (!is_local && !is_malformed && !is_excepted).then(|| proxy.clone())
+        if is_local || is_excepted {
+            return None;
+        }
+        // Such a host would break the request line.
+        if !host.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Some(Err("the host is not valid in a URL"));
+        }
+        Some(proxy.clone())
     }
 }
 

@@ -1,17 +1,15 @@
-//! The selection of a proxy, and the fallback, with proxies on loopback. `0.0.0.0` is this machine too, but gets a proxy.
+//! The selection of a proxy, and routes through proxies on loopback. `0.0.0.0` is this machine too, but gets a proxy.
 
-use std::sync::atomic::AtomicUsize;
+use std::io::ErrorKind;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::DialError;
 
 /// Longer than any test needs.
 const LIMIT: Duration = Duration::from_secs(60);
-
-const VERSION: &str = "HTTP/1.1 200 OK\r\n\r\n{\"etcdserver\":\"3.5.0\"}";
 
 fn proxies(variables: &[(&str, &str)]) -> Proxies {
     Proxies::from_variables(|name| {
@@ -24,7 +22,7 @@ fn target(protocol: Protocol, host: &str, port: u16) -> Target {
 }
 
 fn selected(variables: &[(&str, &str)], protocol: Protocol, host: &str) -> String {
-    match proxies(variables).shared.settings.proxy_for(&target(protocol, host, 2379)) {
+    match proxies(variables).settings.proxy_for(&target(protocol, host, 2379)) {
         Some(Ok(proxy)) => format!("{proxy:?}"),
         Some(Err(reason)) => reason.to_owned(),
         None => "direct".to_owned(),
@@ -71,7 +69,7 @@ fn no_proxy_is_matched_as_in_go() {
             }
         }
     };
-    check("", &["localhost", "127.0.0.2", "::1", "::ffff:127.0.0.1", "", "a\r\nb"], &["0.0.0.0"]);
+    check("", &["localhost", "127.0.0.2", "::1", "::ffff:127.0.0.1", ""], &["0.0.0.0"]);
     check("x, *", &["m", "10.0.0.1"], &[]);
     check(" A.test ,,", &["a.test", "m.A.test"], &["ba.test", "test"]);
     check(".a.test,*.b.test", &["m.a.test", "m.b.test"], &["a.test", "b.test"]);
@@ -83,141 +81,68 @@ fn no_proxy_is_matched_as_in_go() {
     check("fd00::1,[fd00::2]:2379,[fd00::3]:1", &["fd00:0::1", "fd00::2"], &["fd00::3"]);
 }
 
-/// A server that sends the same bytes on each connection when it has read the head of a request.
-struct Mock {
-    port: u16,
-    heads: Arc<Mutex<Vec<String>>>,
-}
-
-impl Mock {
-    async fn start(response: &str) -> Self {
-        Self::serve(TcpListener::bind("127.0.0.1:0").await.unwrap(), response)
-    }
-
-    fn serve(listener: TcpListener, response: &str) -> Self {
-        let port = listener.local_addr().unwrap().port();
-        let heads = Arc::new(Mutex::new(Vec::new()));
-        let (seen, response) = (Arc::clone(&heads), response.to_owned());
-        tokio::spawn(async move {
-            let mut open = Vec::new();
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let mut head = String::new();
-                while !head.ends_with("\r\n\r\n") {
-                    let Ok(byte) = stream.read_u8().await else { break };
-                    head.push(char::from(byte));
-                }
-                seen.lock().push(head);
-                let _ = stream.write_all(response.as_bytes()).await;
-                open.push(stream);
-            }
-        });
-        Self { port, heads }
-    }
-}
-
-/// A port that refuses connections.
-fn refusing() -> u16 {
-    testenv::reserve_address().unwrap().port()
-}
-
 fn proxies_at(port: u16) -> Proxies {
     let url = format!("http://me:s%65cret@127.0.0.1:{port}");
     proxies(&[("HTTP_PROXY", &url), ("HTTPS_PROXY", &url)])
 }
 
-/// Dials a port of this machine, and returns the route that worked.
-async fn dial(proxies: &Proxies, protocol: Protocol, port: u16) -> Result<Route, String> {
-    let attempt = |route: Route| async move {
-        route.probe(route.connect(None, LIMIT).await?, LIMIT).await?;
-        Ok::<_, DialError>(route)
+/// Reads the head of one request, and sends the response in one write. Returns the head.
+async fn respond(proxy: &TcpListener, response: &str) -> String {
+    let (mut stream, _) = proxy.accept().await.unwrap();
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") {
+        head.push(char::from(stream.read_u8().await.unwrap()));
+    }
+    stream.write_all(response.as_bytes()).await.unwrap();
+    head
+}
+
+#[tokio::test]
+async fn tunnel_gets_the_credentials_and_keeps_the_first_bytes_of_the_server() {
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = testenv::reserve_address().unwrap().port();
+    let proxies = proxies_at(proxy.local_addr().unwrap().port());
+    let route = proxies.route(target(Protocol::Grpc, "0.0.0.0", port)).unwrap();
+    let response = "HTTP/1.0 200 Connection established\r\n\r\n!";
+    let (stream, head) = tokio::join!(route.connect(None, LIMIT), respond(&proxy, response));
+    assert!(head.starts_with(&format!("CONNECT 0.0.0.0:{port} HTTP/1.1\r\n")), "{head}");
+    assert!(head.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{head}");
+    assert_eq!(stream.unwrap().read_u8().await.unwrap(), b'!');
+    // The server behind a tunnel must not get the credentials.
+    assert_eq!(route.proxy_authorization(), None);
+}
+
+#[tokio::test]
+async fn failure_of_the_proxy_is_an_error_and_the_server_is_not_dialled() {
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = server.local_addr().unwrap().port();
+    let failure = async |proxy_port: u16, limit: Duration| {
+        let route = proxies_at(proxy_port).route(target(Protocol::Grpc, "0.0.0.0", port)).unwrap();
+        route.connect(None, limit).await.unwrap_err().to_string()
     };
-    let target = target(protocol, "0.0.0.0", port);
-    let dialled = proxies.dial(target, Duration::from_millis(100), attempt);
-    timeout(LIMIT / 2, dialled).await.unwrap().map_err(|error| error.to_string())
-}
-
-#[tokio::test]
-async fn proxy_gets_a_tunnel_request_or_the_whole_url_with_credentials() {
-    let port = refusing();
-    let tunnel = format!("HTTP/1.0 200 Connection established\r\n\r\n{VERSION}");
-    for (protocol, response, line) in [
-        (Protocol::Grpc, tunnel.as_str(), format!("CONNECT 0.0.0.0:{port} HTTP/1.1\r\n")),
-        (Protocol::Http, VERSION, format!("GET http://0.0.0.0:{port}/version HTTP/1.1\r\n")),
+    let prefix = format!("proxyconnect 0.0.0.0:{port} through the proxy of HTTPS_PROXY");
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy_port = proxy.local_addr().unwrap().port();
+    for (response, reason) in [
+        ("HTTP/1.1 407 me:secret is wrong\r\n\r\n", "status 407"),
+        ("nonsense\r\n\r\n", "malformed response"),
     ] {
-        let proxy = Mock::start(response).await;
-        let proxies = proxies_at(proxy.port);
-        let route = dial(&proxies, protocol, port).await.unwrap();
-        let head = proxy.heads.lock()[0].clone();
-        assert!(head.starts_with(&line), "{head}");
-        assert!(head.contains("Proxy-Authorization: Basic bWU6c2VjcmV0\r\n"), "{head}");
-        // The server behind a tunnel must not get the credentials.
-        assert_eq!(route.proxy_authorization().is_some(), protocol == Protocol::Http);
-        assert!(!proxies.shared.has_warned.load(Ordering::Relaxed));
+        let (error, _) = tokio::join!(failure(proxy_port, LIMIT), respond(&proxy, response));
+        assert_eq!(error, format!("{prefix}: CONNECT: {reason}"));
     }
+    let silent = failure(proxy_port, Duration::from_millis(20)).await;
+    assert!(silent.starts_with(&prefix) && silent.ends_with("i/o timeout"), "{silent}");
+    let refused = failure(testenv::reserve_address().unwrap().port(), LIMIT).await;
+    assert!(refused.starts_with(&prefix) && refused.ends_with("connection refused"), "{refused}");
+    server.set_nonblocking(true).unwrap();
+    assert_eq!(server.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
 }
 
-#[tokio::test]
-async fn dial_falls_back_when_the_proxy_hangs_refuses_or_fails() {
-    let server = Mock::start(VERSION).await;
-    let mut ports = vec![refusing()];
-    let endless = "x".repeat(20_000);
-    for response in [
-        "",
-        "HTTP/1.1 403 Forbidden\r\n\r\n",
-        "HTTP/1.1 502 Bad Gateway\r\n\r\n",
-        "HTTP/1.1 200 OK\r\n\r\nblocked",
-        "nonsense\r\n\r\n",
-        &endless,
-    ] {
-        ports.push(Mock::start(response).await.port);
-    }
-    for port in ports {
-        for protocol in [Protocol::Http, Protocol::Https] {
-            let proxies = proxies_at(port);
-            let route = dial(&proxies, protocol, server.port).await.unwrap();
-            assert_eq!(route.request_target("/"), "/");
-            assert!(proxies.shared.has_warned.load(Ordering::Relaxed));
-            assert_eq!(proxies.bypassed().len(), 1);
-        }
-    }
-    assert!(server.heads.lock().iter().all(|head| !head.contains("Proxy-")));
-}
-
-#[tokio::test]
-async fn dial_returns_to_the_proxy_when_the_direct_route_fails() {
-    let (proxy, port) = (Mock::start(VERSION).await, refusing());
-    let proxies = proxies_at(proxy.port);
-    dial(&proxies, Protocol::Http, port).await.unwrap().report_failure("no stream");
-    assert_eq!(proxies.bypassed().len(), 1);
-    assert!(dial(&proxies, Protocol::Http, port).await.unwrap().is_forwarded());
-    assert!(proxies.bypassed().is_empty());
-}
-
-#[tokio::test]
-async fn dial_reports_both_routes_without_credentials() {
-    let proxy = Mock::start("HTTP/1.1 407 me:secret is wrong\r\n\r\n").await;
-    let port = refusing();
-    assert_eq!(
-        dial(&proxies_at(proxy.port), Protocol::Grpc, port).await.unwrap_err(),
-        format!(
-            "dial tcp 0.0.0.0:{port}: connect: connection refused (0.0.0.0:{port} through the proxy of HTTPS_PROXY: \
-             CONNECT: status 407)"
-        )
-    );
-}
-
-#[tokio::test]
-async fn dial_repeats_the_direct_attempt_while_the_proxy_hangs() {
-    let direct_attempts = &AtomicUsize::new(0);
-    let attempt = |route: Route| async move {
-        if route.is_forwarded() {
-            std::future::pending::<()>().await;
-        }
-        match direct_attempts.fetch_add(1, Ordering::Relaxed) {
-            0 => Err("connection refused"),
-            earlier => Ok(earlier),
-        }
-    };
-    let (proxies, target) = (proxies(&[("HTTP_PROXY", "p")]), target(Protocol::Http, "m", 1));
-    assert_eq!(proxies.dial(target, Duration::from_millis(4), attempt).await.unwrap(), 1);
+#[test]
+fn target_has_no_route_if_its_proxy_cannot_be_used() {
+    let socks = proxies(&[("HTTPS_PROXY", "socks5://p"), ("NO_PROXY", "excepted")]);
+    assert!(socks.route(target(Protocol::Grpc, "m", 1)).is_err());
+    assert!(socks.route(target(Protocol::Grpc, "excepted", 1)).is_ok());
+    assert!(socks.route(target(Protocol::Http, "m", 1)).is_ok());
+    assert!(proxies_at(1).route(target(Protocol::Grpc, "a\r\nb", 1)).is_err());
 }

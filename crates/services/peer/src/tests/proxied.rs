@@ -5,23 +5,13 @@ use tokio::net::TcpStream;
 
 use super::*;
 
-/// The proxy's treatment of requests for raft. The probe of the route always succeeds.
-#[derive(Debug, Clone, Copy)]
-enum Raft {
-    Forwarded,
-    /// The proxy sends these bytes, and nothing more.
-    Answered(&'static str),
-    /// The proxy closes the connection of a snapshot, and forwards all other requests.
-    WithoutSnapshots,
-}
-
 /// Starts a proxy that requires a login, and forwards all requests to `member`. Returns a dialler that uses it.
-async fn proxy_to(member: SocketAddr, raft: Raft) -> Dialler {
+async fn proxy_to(member: SocketAddr) -> Dialler {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("me:secret@{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(forward(client, member, raft));
+            tokio::spawn(forward(client, member));
         }
     });
     let mut dialler = Dialler::new(Duration::from_secs(2), None);
@@ -30,7 +20,7 @@ async fn proxy_to(member: SocketAddr, raft: Raft) -> Dialler {
     dialler
 }
 
-async fn forward(mut client: TcpStream, member: SocketAddr, raft: Raft) -> std::io::Result<()> {
+async fn forward(mut client: TcpStream, member: SocketAddr) -> std::io::Result<()> {
     let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         head.push(char::from(client.read_u8().await?));
@@ -39,22 +29,7 @@ async fn forward(mut client: TcpStream, member: SocketAddr, raft: Raft) -> std::
     {
         return client.write_all(b"HTTP/1.1 407 Login\r\n\r\n").await;
     }
-    if head.contains("/version ") {
-        // These members serve only raft.
-        return client.write_all(b"HTTP/1.1 200 OK\r\n\r\n{\"etcdserver\":\"3.5.0\"}").await;
-    }
-    if let Raft::Answered(response) = raft {
-        client.write_all(response.as_bytes()).await?;
-        return tokio::io::copy(&mut client, &mut tokio::io::sink()).await.map(drop);
-    }
-    if matches!(raft, Raft::WithoutSnapshots) && head.contains("/raft/snapshot ") {
-        return Ok(());
-    }
     let mut server = TcpStream::connect(member).await?;
-    if matches!(raft, Raft::WithoutSnapshots) && !head.contains("/raft/stream/") {
-        // Only the first request of a connection is inspected.
-        head = head.replace("\r\n\r\n", "\r\nConnection: close\r\n\r\n");
-    }
     server.write_all(head.as_bytes()).await?;
     tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop)
 }
@@ -69,7 +44,6 @@ async fn check_messages_arrive(mut two: Member, dialler: Dialler, port: u16) {
     until("streams", || two.is_read_by(1)).await;
     two.transport.send(vec![heartbeat(2, 1, 7)]);
     assert_eq!(one.next().await, heartbeat(2, 1, 7));
-    // Raft repeats messages too: a request that the proxy has swallowed is lost.
     until("a message by POST", || {
         one.transport.send(vec![heartbeat(1, 2, 8)]);
         two.delivered.try_recv().is_ok()
@@ -80,43 +54,19 @@ async fn check_messages_arrive(mut two: Member, dialler: Dialler, port: u16) {
 #[tokio::test]
 async fn peer_that_only_the_proxy_reaches_gets_and_sends_messages() {
     let (two, port) = (Member::start(2).await, testenv::reserve_address().unwrap().port());
-    let dialler = proxy_to(two.address, Raft::Forwarded).await;
+    let dialler = proxy_to(two.address).await;
     check_messages_arrive(two, dialler, port).await;
 }
 
+/// A refused connection would start an election.
 #[tokio::test]
-async fn peer_is_dialled_directly_if_the_proxy_cannot_stream() {
-    let check = async |response| {
-        let two = Member::start(2).await;
-        let timeouts = Timeouts { read: Duration::from_secs(2), ..Timeouts::DEFAULT };
-        let dialler = proxy_to(two.address, Raft::Answered(response)).await.with_timeouts(timeouts);
-        let port = two.address.port();
-        check_messages_arrive(two, dialler, port).await;
-    };
-    tokio::join!(
-        check(""),
-        check("HTTP/1.1 200 OK\r\nX-Server-Version: 3.5.30\r\nTransfer-Encoding: chunked\r\n\r\n"),
-        // It passes on the member's head, and buffers the body.
-        check(
-            "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: 49d379cbf559ade7\r\nX-Server-Version: 3.5.30\r\nTransfer-Encoding: chunked\r\n\r\n"
-        ),
-        check("HTTP/1.1 403 Forbidden\r\nContent-Length: 0\r\n\r\n"),
-        check("HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n"),
-    );
-}
-
-#[tokio::test]
-async fn snapshot_is_sent_directly_after_the_proxy_has_cut_it_off() {
-    let mut two = Member::start(2).await;
-    let dialler = proxy_to(two.address, Raft::WithoutSnapshots).await;
-    let (any, limits) = ("127.0.0.1:0".parse().unwrap(), serve::Limits::new(Timeouts::DEFAULT));
-    let one = Member::start_dialling(1, any, CLUSTER, limits, None, dialler).await;
-    two.knows(&one);
-    one.transport.add_peer(2, &[format!("http://0.0.0.0:{}", two.address.port())]);
-    let (reader, _writer, _) = snapshots::database(0);
-    until("a snapshot", || {
-        one.transport.send_snapshot(snapshots::snapshot_message(1, 2, 7), reader.view().snapshot());
-        two.delivered.try_recv().is_ok()
-    })
-    .await;
+async fn refusal_of_the_proxy_fails_the_dial_and_is_no_refusal_of_the_peer() {
+    let two = Member::start(2).await;
+    let proxy = testenv::reserve_address().unwrap().to_string();
+    let mut dialler = Dialler::new(Duration::from_secs(2), None);
+    dialler.proxies =
+        ::dial::Proxies::from_variables(|name| (name == "HTTP_PROXY").then(|| proxy.clone()));
+    let url = crate::Url::parse(&format!("http://0.0.0.0:{}", two.address.port())).unwrap();
+    let error = dialler.dial(&url).await.unwrap_err();
+    assert!(error.to_string().contains("HTTP_PROXY") && !error.is_connection_refused(), "{error}");
 }

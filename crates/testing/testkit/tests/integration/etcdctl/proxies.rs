@@ -43,39 +43,32 @@ fn relay(mut client: TcpStream, member: &str, refusal: Option<&str>) -> std::io:
     server.shutdown(Shutdown::Both)
 }
 
-/// Writes a key through the v3 or the v2 API with only these variables. Returns the standard error.
-fn write(api: &str, port: u16, variables: &[(&str, &str)]) -> String {
+/// Writes a key through the v3 or the v2 API with only these variables. Returns the standard error if that fails.
+fn write(api: &str, port: u16, timeout: &str, variables: &[(&str, &str)]) -> Result<(), String> {
     let arguments: &[&str] = match api {
-        "2" => &["--no-sync", "--timeout=60s", "--total-timeout=60s", "set", "k", "v"],
-        _ => &["--command-timeout=60s", "put", "k", "v"],
+        "2" => &["--no-sync", "--timeout", timeout, "--total-timeout", timeout, "set", "k", "v"],
+        _ => &["--command-timeout", timeout, "put", "k", "v"],
     };
     let mut command = etcdctl(&format!("http://0.0.0.0:{port}"), arguments);
     command.env_clear().env("ETCDCTL_API", api).envs(variables.iter().copied());
     let Output { status, stderr, .. } = command.timed_output().unwrap();
-    let stderr = String::from_utf8(stderr).unwrap();
-    assert!(status.success(), "{command:?}: {stderr}");
-    stderr
+    if status.success() { Ok(()) } else { Err(String::from_utf8(stderr).unwrap()) }
 }
 
 #[test]
-fn etcdctl_uses_the_proxy_and_falls_back_with_one_warning() {
+fn etcdctl_uses_the_proxy_and_fails_with_it() {
     let folder = tempfile::tempdir().unwrap();
     let member = start(folder.path(), &["--enable-v2", "--emulated-version=3.5"]);
     let port = member.endpoint().parse::<SocketAddr>().unwrap().port();
     let closed = testenv::reserve_address().unwrap();
     for (api, variable) in [("3", "HTTPS_PROXY"), ("2", "HTTP_PROXY")] {
         // Only the proxy leads from this port to the member.
-        assert_eq!(
-            write(api, closed.port(), &[(variable, &start_proxy(&member.endpoint(), None))]),
-            ""
-        );
-        let refusals = ["", "HTTP/1.1 200 OK\r\n\r\n", "HTTP/1.1 403 me:secret\r\n\r\n"];
-        let broken = refusals.map(|refusal| start_proxy(&member.endpoint(), Some(refusal)));
-        for proxy in broken.iter().chain([&format!("me:secret@{closed}")]) {
-            let stderr = write(api, port, &[(variable, proxy)]);
-            assert_eq!(stderr.lines().count(), 1, "{stderr}");
+        let working = start_proxy(&member.endpoint(), None);
+        write(api, closed.port(), "60s", &[(variable, &working)]).unwrap();
+        for proxy in [format!("me:secret@{closed}"), format!("socks5://me:secret@{closed}")] {
+            let stderr = write(api, port, "2s", &[(variable, &proxy)]).unwrap_err();
             assert!(stderr.contains(variable) && !stderr.contains("secret"), "{stderr}");
-            assert_eq!(write(api, port, &[(variable, proxy), ("NO_PROXY", "0.0.0.0/8")]), "");
+            write(api, port, "60s", &[(variable, &proxy), ("NO_PROXY", "0.0.0.0/8")]).unwrap();
         }
     }
 }
@@ -97,6 +90,6 @@ fn member_logs_the_failure_of_its_proxy_without_credentials() {
     let cluster = format!("--initial-cluster={}=http://127.0.0.1:2380,b={other}", options.name);
     let options = options.with(&[&cluster]);
     let member = Member::spawn(&options).unwrap();
-    member.process().wait_logged("falling back to direct connections").unwrap();
+    member.process().wait_logged("through the proxy of HTTP_PROXY").unwrap();
     assert!(!std::fs::read_to_string(options.log_path()).unwrap().contains("secret"));
 }
