@@ -40,7 +40,8 @@ impl TimeToLive {
     }
 }
 
-/// Serves Lease.LeaseRevoke in a namespace. A key that is attached between the check and the revocation is not noticed.
+/// Serves Lease.LeaseRevoke in a namespace. It refuses if the caller may not list the keys of the lease.
+/// A key that is attached between the check and the revocation is not noticed.
 #[derive(Debug, Clone)]
 pub(crate) struct Revoke {
     pub(crate) upstream: Upstream,
@@ -60,8 +61,10 @@ impl Revoke {
                 let text = "grpc-proxy: the lease has keys outside the namespace";
                 return Err(Status::permission_denied(text));
             }
-            // A user may have permission to write the keys but not to read them. The member checks the former.
-            Err(status) if status.code() == Code::PermissionDenied => {}
+            Err(status) if status.code() == Code::PermissionDenied => {
+                let text = "grpc-proxy: revoking a lease in a namespace needs read permission for its keys";
+                return Err(Status::permission_denied(text));
+            }
             Err(status) => return Err(status),
         }
         let invoke = |transport, request| async move {

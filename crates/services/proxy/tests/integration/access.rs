@@ -31,7 +31,7 @@ pub(super) async fn enable_auth(cluster: &Cluster) -> Client {
 }
 
 /// Returns a client with a new token, which it never renews.
-async fn log_in(client: Client, name: &str) -> Client {
+pub(super) async fn log_in(client: Client, name: &str) -> Client {
     let request = AuthenticateRequest { name: name.to_owned(), password: "pw".to_owned() };
     let token = client.authenticate(request).await.unwrap().token;
     client.with_token(Some(token.parse().unwrap()))

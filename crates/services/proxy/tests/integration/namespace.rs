@@ -1,5 +1,8 @@
 //! Calls outside the KV and Watch services stay in the namespace.
 
+use proto::authpb::Permission;
+use proto::authpb::permission::Type;
+use proto::etcdserverpb::AuthRoleGrantPermissionRequest;
 use proto::v3electionpb::{LeaderKey, LeaderRequest, ProclaimRequest};
 use rpc::v3electionpb::election_client::ElectionClient;
 
@@ -76,4 +79,22 @@ async fn namespace_refuses_revocations_of_keys_outside() {
     assert_eq!(get(&inside, "k").await, "absent");
     let missing = inside.lease_revoke(lease).await.unwrap_err();
     assert_eq!(missing.etcd(), Some(rpc::errors::Error::LeaseNotFound));
+}
+
+#[tokio::test]
+async fn namespace_refuses_revocations_whose_keys_the_user_may_not_read() {
+    let cluster = Cluster::start();
+    let (_proxy, inside, outside) = start(&cluster).await;
+    let lease = outside.lease_grant(600, 0).await.unwrap().id;
+    outside.put_with(PutRequest { key: "w".into(), lease, ..Default::default() }).await.unwrap();
+    let root = access::enable_auth(&cluster).await;
+    let perm_type = Type::Write.into();
+    let perm = Some(Permission { perm_type, key: "w".into(), ..Default::default() });
+    let grant = AuthRoleGrantPermissionRequest { name: "alice".to_owned(), perm };
+    root.role_grant_permission(grant).await.unwrap();
+    let refused = access::log_in(inside, "alice").await.lease_revoke(lease).await.unwrap_err();
+    assert_eq!(refused.code(), client::Code::PermissionDenied);
+    assert_eq!(get(&root, "w").await, "");
+    // The member itself requires only write permission.
+    access::log_in(outside, "alice").await.lease_revoke(lease).await.unwrap();
 }
