@@ -96,6 +96,18 @@ impl Server {
             self.keys(prefix).await
         );
     }
+
+    /// Waits until a user with this token sees this many keys under `w/`.
+    async fn until_key_count(&self, token: &str, count: usize) {
+        let all = RangeRequest { key: "w/".into(), range_end: "w0".into(), ..Default::default() };
+        let mut kv = KvClient::new(self.services.clone());
+        let looking = async {
+            while kv.range(by(token, all.clone())).await.unwrap().into_inner().kvs.len() != count {
+                tokio::time::sleep(Duration::from_millis(2)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), looking).await.expect("the keys are right");
+    }
 }
 
 fn shown<T>(result: Result<T, Status>) -> String {
@@ -484,16 +496,6 @@ async fn cancelled_and_waiting_calls_go_on_when_a_role_is_added_at_that_moment()
     let [root, user] = unconnected::guard(&server.services, &[(Type::Readwrite, "w/", "w0")]).await;
     let locks = || LockClient::new(server.services.clone());
     let lock = |lease| by(&user, LockRequest { name: "w".into(), lease });
-    let until_keys = async |count: usize| {
-        let all = RangeRequest { key: "w/".into(), range_end: "w0".into(), ..Default::default() };
-        let mut kv = KvClient::new(server.services.clone());
-        let looking = async {
-            while kv.range(by(&root, all.clone())).await.unwrap().into_inner().kvs.len() != count {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), looking).await.expect("the keys are right");
-    };
     let add_role = async |name: String| {
         let add = by(&root, AuthRoleAddRequest { name });
         AuthClient::new(server.services.clone()).role_add(add).await.unwrap();
@@ -513,12 +515,12 @@ async fn cancelled_and_waiting_calls_go_on_when_a_role_is_added_at_that_moment()
         });
         tokio::select! {
             ended = &mut waiting => panic!("{ended:?}"),
-            () = until_keys(2) => {}
+            () = server.until_key_count(&root, 2) => {}
         }
         // Let the call take its place: until then, a task of its own would delete the key.
         assert!(tokio::time::timeout(Duration::from_millis(20), &mut waiting).await.is_err());
         tokio::join!(biased; add_role(format!("b{round}")), async { drop(waiting) });
-        until_keys(1).await;
+        server.until_key_count(&root, 1).await;
         let (_, unlocked) = tokio::join!(biased; add_role(format!("c{round}")), async {
             locks().unlock(by(&user, UnlockRequest { key })).await
         });
@@ -535,21 +537,11 @@ async fn waiting_call_whose_user_gets_a_new_password_leaves_no_key() {
     locks.lock(by(&root, LockRequest { name: "w".into(), lease: 0x1234 })).await.unwrap();
     let request = by(&user, LockRequest { name: "w".into(), lease: 0xff });
     let waiting = tokio::spawn(async move { locks.lock(request).await });
-    let until_keys = async |count: usize| {
-        let all = RangeRequest { key: "w/".into(), range_end: "w0".into(), ..Default::default() };
-        let mut kv = KvClient::new(server.services.clone());
-        let looking = async {
-            while kv.range(by(&root, all.clone())).await.unwrap().into_inner().kvs.len() != count {
-                tokio::time::sleep(Duration::from_millis(2)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(30), looking).await.expect("the keys are right");
-    };
-    until_keys(2).await;
+    server.until_key_count(&root, 2).await;
     let (name, password) = ("u1".to_owned(), "new".to_owned());
     let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
     AuthClient::new(server.services.clone()).user_change_password(by(&root, change)).await.unwrap();
     waiting.await.unwrap().unwrap_err();
-    until_keys(1).await;
+    server.until_key_count(&root, 1).await;
     server.member.stop().await;
 }
