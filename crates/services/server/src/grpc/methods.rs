@@ -137,6 +137,10 @@ pub(super) enum CatchUp {
     Never,
     /// Only if the member knows the user root, without whom authentication cannot be on. For leases, whose calls are frequent, and for
     /// users and roles, whose entries are refused without a user.
+    ///
+    /// A member that has missed the creation of root and `auth enable` proposes a call without a user. Apply refuses it, unless it grants a
+    /// lease, or revokes one without keys. Apply must accept those, as etcd does, and the member has no local sign that it lags. So only
+    /// `Always` would stop them, at the cost of a round trip for each call in all clusters without authentication.
     WithRoot,
     Always,
     /// Always, but the handler calls [`super::admission::catch_up`], after the checks that explain a missing quorum at once.

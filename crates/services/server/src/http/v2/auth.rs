@@ -265,6 +265,9 @@ async fn catch_up(api: Api<'_>) -> Result<(), Failure> {
 }
 
 /// The same for a request for a key. It does not wait unless this member knows the user root, without whom authentication cannot be on.
+///
+/// So a member that has missed both the creation of root and `auth enable` still admits a write. The entry names no user, so neither the
+/// leader nor apply can refuse it.
 pub(super) async fn catch_up_for_key(api: Api<'_>) -> Result<(), Failure> {
     if peek::<User>(api.server, Users, ROOT).is_some() { catch_up(api).await } else { Ok(()) }
 }
