@@ -26,7 +26,7 @@
 //! Passwords are hashed and compared on threads that may block, a few at a time ([`passwords`]). They are not written to the
 //! raft log. The program's log contains no passwords, hashes or tokens: a refused token is logged as a fingerprint.
 //!
-//! Locks: `rights` is held to copy or replace a pointer, the lock of the simple tokens for one operation on a map. No other
+//! Locks: `rights` is held to copy or replace a pointer, `logouts` and the lock of the simple tokens for one operation on a map. No other
 //! lock is taken meanwhile.
 //!
 //! Upstream: `server/auth/store.go`, `simple_token.go`, `jwt.go` (3.5.30, 3.7.1), `server/etcdserver/v3_server.go`.
@@ -36,6 +36,7 @@ mod es512;
 mod hash_queue;
 mod identity;
 mod jwt;
+mod logouts;
 mod operator;
 mod passwords;
 mod simple;
@@ -51,6 +52,7 @@ use raft::LogIndex;
 use tokio::time::Duration;
 
 pub(crate) use identity::{Authenticated, ConnectionInfo, Credentials, Identity, StreamUser};
+use logouts::Logouts;
 pub(crate) use operator::{basic_auth, basic_login};
 pub(crate) use passwords::{PasswordError, Passwords};
 pub use tokens::TokenOptionsError;
@@ -68,6 +70,7 @@ pub(crate) struct Access {
     rights: RwLock<Arc<Snapshot>>,
     /// Replaced by a reload. The lock is held only to copy or replace the pointer.
     tokens: RwLock<Arc<Tokens>>,
+    logouts: Mutex<Logouts>,
     /// A digest of the last password that [`Access::require_operator`] has accepted.
     last_operator: Mutex<Option<[u8; 32]>>,
     pub(crate) passwords: Passwords,
@@ -92,6 +95,7 @@ impl Access {
             revision: Published::new(revision_in_force(rights)),
             rights: RwLock::new(Arc::clone(rights)),
             tokens: RwLock::new(Arc::new(tokens)),
+            logouts: Mutex::new(Logouts::since(rights.revision())),
             last_operator: Mutex::default(),
             passwords,
             trusts_certificates,
@@ -132,7 +136,10 @@ impl Access {
                 self.tokens().let_in(user, prefix, index, Instant::now());
                 return;
             }
-            Effect::UserChanged { user } => self.tokens().void_user(user),
+            Effect::UserChanged { user } => {
+                self.tokens().void_user(user);
+                self.logouts.lock().record(user, rights.revision());
+            }
             Effect::Disabled => self.tokens().void_all(),
         }
         let was_enabled = self.is_enabled();
@@ -140,12 +147,13 @@ impl Access {
         self.tell_switch(was_enabled);
     }
 
-    /// Voids all simple tokens before the permissions of a raft snapshot take effect, unless authentication stays on and its
+    /// Voids all simple tokens, and older signed ones, before the permissions of a raft snapshot take effect, unless authentication stays on and its
     /// revision is the same. The entries that the snapshot replaces are not known here: any of them may have removed a user,
     /// or turned authentication off and on.
     pub(crate) fn end_tokens_before(&self, rights: &Snapshot) {
         if !rights.is_enabled() || rights.revision() != self.rights().revision() {
             self.tokens().void_all();
+            *self.logouts.lock() = Logouts::since(rights.revision());
         }
     }
 
@@ -241,12 +249,19 @@ impl Access {
             .identify(token, &self.raft_status, self.token_timeout, || self.rights().revision())
             .await;
         match found {
+            Some(identity) if self.is_logged_out(&identity) => Err(auth::Error::AuthOldRevision),
             Some(identity) => Ok(Some(identity)),
             None => {
                 tracing::warn!(token_fingerprint = fingerprint(token), "invalid auth token");
                 Err(auth::Error::InvalidAuthToken)
             }
         }
+    }
+
+    /// Whether the identity is from a signed token that has ended. Simple tokens are deleted instead.
+    fn is_logged_out(&self, identity: &Identity) -> bool {
+        let is_signed = self.tokens().is_signed();
+        is_signed && !self.logouts.lock().admits(&identity.user, identity.revision)
     }
 
     /// Checks the token of a stream or a waiting call, and returns its user for the requests that the call makes later. Returns `None`
