@@ -66,7 +66,7 @@ async fn refusal_of_the_proxy_fails_the_dial_and_is_no_refusal_of_the_peer() {
     let mut dialler = Dialler::new(Duration::from_secs(2), None);
     dialler.proxies =
         ::dial::Proxies::from_variables(|name| (name == "HTTP_PROXY").then(|| proxy.clone()));
-    let url = crate::Url::parse(&format!("http://0.0.0.0:{}", two.address.port())).unwrap();
+    let url = Url::parse(&format!("http://0.0.0.0:{}", two.address.port())).unwrap();
     let error = dialler.dial(&url).await.unwrap_err();
     assert!(error.to_string().contains("HTTP_PROXY") && !error.is_connection_refused(), "{error}");
 }

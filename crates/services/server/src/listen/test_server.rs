@@ -38,7 +38,7 @@ pub(crate) fn framed(message: &impl prost::Message) -> Bytes {
 
 /// A request body that sends `first` and then stays open.
 pub(crate) fn open_body(first: Bytes) -> Body {
-    let first = tokio_stream::once(Ok::<_, Infallible>(first));
+    let first = tokio_stream::once(Ok::<_, !>(first));
     Body::from_stream(first.chain(tokio_stream::pending()))
 }
 
