@@ -42,7 +42,7 @@ pub use catalog::{Catalog, Damage, Object, Problem};
 pub use chain::{Chain, LogSummary};
 pub use continuation::{Base, EntryDecoder, RequestMark};
 pub use history::HistoryIds;
-pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent, Predecessor};
+pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent, Predecessor, Written};
 pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck, Stored, Writer};
 pub use name::{ChainId, Encoding, Name, SegmentName, StoreId, TEMPORARY_SUFFIX};
 pub use new_cluster::{FirstState, Outdated};

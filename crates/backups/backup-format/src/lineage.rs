@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Catalog, ChainId, HistoryIds, Manifest, StoreId, Time};
+use crate::{Catalog, Chain, ChainId, HistoryIds, Manifest, StoreId, Time};
 
 /// Tells apart the histories that continue from copies of the same data directories.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -100,13 +100,57 @@ pub struct MemberState {
     pub origin: Origin,
     /// The chain of that backup.
     pub last_chain: Option<ChainId>,
+    /// See [`Written::end_max`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub end_max: Option<u64>,
     /// The store.
     pub store: Option<KnownStore>,
     /// The member's `--backup-url`, for `etcdutl recover`. A new member has not listed that store yet.
     pub url: Option<String>,
 }
 
+/// A member's account of the chains that it has written. It is rolled back with the member's disk, and the store is not.
+///
+/// Members of different releases exchange it as JSON: add fields, and never change one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Written {
+    /// See [`Origin::sequence`].
+    pub sequence: u64,
+    /// The chain with that number.
+    pub last_chain: Option<ChainId>,
+    /// No chain of the member has an entry after this index. `None` from the start of a chain until the member's next start.
+    ///
+    /// A chain ends with its process, and has only committed entries. So the first read index after a start covers all earlier chains.
+    pub end_max: Option<u64>,
+}
+
+impl Written {
+    /// Returns true if the member cannot have written all of this chain, which names it as the writer. The chain must have been listed
+    /// before the member gave this account.
+    ///
+    /// Example: the member's fifth chain had reached entry 900 when the disks were rolled back to entry 700. The first read index after
+    /// the start is 704. That contradicts the chain even if the member sees the store only at entry 90,000, with another WAL.
+    #[must_use]
+    pub fn contradicts(&self, chain: &Chain) -> bool {
+        let Some(origin) = &chain.manifest.origin else { return false };
+        // Only the last chain has the current number, and none has a higher one.
+        let is_unknown = origin.sequence >= self.sequence && Some(chain.id()) != self.last_chain;
+        is_unknown || self.end_max.is_some_and(|end_max| chain.end().index > end_max)
+    }
+}
+
 impl MemberState {
+    /// Returns the member's account of its chains.
+    #[must_use]
+    pub fn written(&self) -> Written {
+        Written {
+            sequence: self.origin.sequence,
+            last_chain: self.last_chain,
+            end_max: self.end_max,
+        }
+    }
+
     /// Returns the state of a member that is restored from this backup's chain.
     #[must_use]
     pub fn restored_from(backup: &Manifest, new_revision: i64, catalog: &Catalog) -> Self {

@@ -1,6 +1,6 @@
 //! The jobs and the health of a member, as its peers see them (`GET /retcd/status` on the peer port).
 
-use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId};
+use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId, Written};
 use serde::{Deserialize, Serialize};
 
 use crate::recovery::Recovered;
@@ -71,6 +71,9 @@ pub struct MemberStatus {
     /// The origin of the timeline of its backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Box<Lineage>>,
+    /// Its account of the chains that it has written. Releases before 0.6 send none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub written: Option<Written>,
     /// Its retention and encryption, if it takes backups. Earlier releases send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_policy: Option<Policy>,

@@ -128,8 +128,8 @@ impl Identity {
 
     /// Starts a new timeline if a copy of this cluster has written to the current one. Returns the chain that shows it.
     ///
-    /// A chain is that of a copy if it is ahead of the cluster, or if it names this member as its writer but this member has not begun it.
-    /// The survey confirms a read index after the listing, so no chain of the cluster itself can be ahead.
+    /// A chain is that of a copy if it is ahead of the cluster, or if its writer [contradicts](backup_format::Written::contradicts) it.
+    /// The survey confirms a read index and asks the peers after the listing, so neither holds for a chain of the cluster itself.
     ///
     /// Example: the machines were rolled back to entry 700, and the store has entries up to 900. The new entries from 701 on differ from
     /// the stored ones, so they must not go into the same timeline.
@@ -143,7 +143,7 @@ impl Identity {
             // A damaged member's revision is no evidence.
             let is_ahead = end.index > survey.current.index
                 || (end.revision > survey.current.revision && !is_damaged);
-            if is_ahead || self.is_written_by_clone(chain) {
+            if is_ahead || self.is_denied_by_writer(chain, &survey.peers) {
                 self.state.origin.lineage.branch_off(survey.random);
                 return Some(chain.id());
             }
@@ -151,17 +151,21 @@ impl Identity {
         None
     }
 
-    /// A member numbers its chains. Only its last chain has the current number, and none has a higher one.
-    fn is_written_by_clone(&self, chain: &Chain) -> bool {
-        let Some(origin) = &chain.manifest.origin else { return false };
-        chain.manifest.member_id == self.member_id
-            && origin.sequence >= self.state.origin.sequence
-            && Some(chain.id()) != self.state.last_chain
+    /// A writer that does not respond is no evidence: it may have been cut off or removed after it wrote the chain.
+    fn is_denied_by_writer(&self, chain: &Chain, peers: &[Peer]) -> bool {
+        let writer = chain.manifest.member_id;
+        let written = if writer == self.member_id {
+            Some(self.state.written())
+        } else {
+            peers.iter().find(|peer| peer.id == writer.0).and_then(|peer| peer.written)
+        };
+        written.is_some_and(|written| written.contradicts(chain))
     }
 
     /// Notes a new backup, and returns its origin.
     pub(super) fn begin_backup(&mut self, chain: ChainId, time: Time) -> Origin {
         self.state.last_chain = Some(chain);
+        self.state.end_max = None;
         let origin = &mut self.state.origin;
         origin.sequence = origin.sequence.saturating_add(1);
         origin.lineage.began = Some(origin.lineage.began.map_or(time, |began| began.min(time)));

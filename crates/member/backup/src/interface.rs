@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use backup_format::{
     Base, Catalog, ChainId, HistoryIds, Lineage, Manifest, Name, Point, Policy, Retention, StoreId,
-    Time,
+    Time, Written,
 };
 use bytes::Bytes;
 
@@ -52,6 +52,8 @@ pub struct Peer {
     pub history_ids: HistoryIds,
     /// The lineage in its [`Backups::state`].
     pub lineage: Lineage,
+    /// Its account of its own chains. `None` if it takes no backups, or runs an earlier release.
+    pub written: Option<Written>,
     /// `None` if it takes no backups, or runs an earlier release.
     pub policy: Option<Policy>,
 }

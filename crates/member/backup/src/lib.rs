@@ -7,6 +7,7 @@
 //!  full backup   Survey ──► Capture ──► Publish ──► Prune       `schedule` decides after a survey, `capture` reads the data
 //!  log           apply stage ──► Feed ──► segments ──► Upload   `feed`, `secrets`, `chains`
 //!  time marks    Confirm                                        `coverage`
+//!  start         Confirm, before the first Survey               the index limits the chains of earlier runs, to reveal a rollback
 //!  takeover      AskPeers, then Survey ──► Capture ──► Publish  `continuation` copies entries from the WAL, in place of the database
 //! ```
 //!
@@ -144,6 +145,16 @@ struct Continuations {
     is_given_up: bool,
 }
 
+/// The progress of the read index that becomes [`backup_format::Written::end_max`]. It does not wait for the store: by the time that the
+/// store responds, a cluster that was rolled back may have passed the end of its abandoned history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FirstRead {
+    DueAt(Duration),
+    Running,
+    /// It has ended, or the member has begun no chain since an earlier one.
+    Done,
+}
+
 /// An operator's request for a backup.
 #[derive(Debug, Clone, Copy)]
 struct Request {
@@ -157,6 +168,7 @@ struct Request {
 pub struct Backups {
     settings: Settings,
     chains: Chains,
+    first_read: FirstRead,
     step: Step,
     status: Status,
     /// When the schedule needs the next survey.
@@ -195,8 +207,11 @@ impl Backups {
     /// Starts without a chain. The apply stage writes to `feed` through a [`Tap`].
     #[must_use]
     pub fn new(settings: Settings, feed: Arc<Feed>, now: Duration) -> Self {
+        let has_open_chain =
+            settings.state.last_chain.is_some() && settings.state.end_max.is_none();
         Self {
             chains: Chains::new(&settings, feed),
+            first_read: if has_open_chain { FirstRead::DueAt(now) } else { FirstRead::Done },
             step: Step::Idle,
             status: Status::default(),
             survey_at: now,
@@ -388,6 +403,13 @@ impl Backups {
                 return self.backup_failed(error.to_string(), now);
             }
             Event::CannotContinue(error) => self.cannot_continue(&error, now),
+            Event::Confirmed(applied) if self.first_read == FirstRead::Running => {
+                self.identity.state.end_max = applied;
+                self.first_read = match applied {
+                    Some(_) => FirstRead::Done,
+                    None => FirstRead::DueAt(now + self.tick()),
+                };
+            }
             Event::Confirmed(applied) => self.chains.coverage.end(applied),
             Event::Published(Ok(manifest)) => self.published(&manifest, now),
             Event::Pruned(result) => self.pruned(result),
@@ -404,6 +426,14 @@ impl Backups {
 
     fn next_step(&mut self, now: Duration) -> Option<Action> {
         let standing = self.standing;
+        match self.first_read {
+            FirstRead::DueAt(at) if at <= now && standing.is_current => {
+                self.first_read = FirstRead::Running;
+                return Some(Action::Confirm);
+            }
+            FirstRead::DueAt(_) | FirstRead::Running => return None,
+            FirstRead::Done => {}
+        }
         match self.step {
             Step::Idle => {
                 let due =

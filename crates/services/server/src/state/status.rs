@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use automation::recovery::Recovered;
 use automation::{MemberStatus, Provenance, pre_stop};
-use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId};
+use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId, Written};
 
 use super::Server;
 
@@ -25,6 +25,7 @@ pub(crate) struct Jobs {
     pub(crate) store_markers: Vec<StoreId>,
     pub(crate) history_ids: HistoryIds,
     pub(crate) lineage: Option<Box<Lineage>>,
+    pub(crate) written: Option<Written>,
     pub(crate) backup_policy: Option<Policy>,
     pub(crate) is_fit_to_lead: bool,
     pub(crate) moved_leader_term: Option<u64>,
@@ -81,6 +82,7 @@ impl Server {
             recovered: jobs.recovered,
             history_ids: jobs.history_ids,
             lineage: jobs.lineage,
+            written: jobs.written,
             backup_policy: jobs.backup_policy,
             is_fit_to_lead: jobs.is_fit_to_lead,
             moved_leader_term: jobs.moved_leader_term,

@@ -331,7 +331,11 @@ fn share_identity(actions: &Actions, backups: &Backups) {
     let jobs = &actions.handles.server.jobs;
     if *actions.files.content.borrow() != new || jobs.borrow().lineage.is_none() {
         let lineage = Box::new(new.1.origin.lineage.clone());
-        jobs.send_modify(|jobs| (jobs.history_ids, jobs.lineage) = (new.0.clone(), Some(lineage)));
+        jobs.send_modify(|jobs| {
+            jobs.history_ids = new.0.clone();
+            jobs.lineage = Some(lineage);
+            jobs.written = Some(new.1.written());
+        });
         actions.files.content.send_replace(new);
     }
 }

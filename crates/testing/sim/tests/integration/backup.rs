@@ -555,6 +555,7 @@ impl World {
                 policy: Some(member.settings.policy()),
                 history_ids,
                 lineage: member.backups.state().origin.lineage.clone(),
+                written: Some(member.backups.state().written()),
             }
         };
         reachable.map(peer).chain(self.other_peer.clone()).collect()

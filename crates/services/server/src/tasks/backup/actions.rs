@@ -131,6 +131,7 @@ impl Actions {
                 policy: jobs.backup_policy,
                 history_ids: jobs.history_ids,
                 lineage: *jobs.lineage.unwrap_or_default(),
+                written: jobs.written,
             }),
             PeerStatus::Unsupported | PeerStatus::Unreachable => None,
         });

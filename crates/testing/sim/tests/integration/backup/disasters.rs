@@ -308,6 +308,44 @@ fn clone_and_twin_get_their_own_timeline_and_are_reported() {
 }
 
 #[test]
+fn outage_beyond_all_wals_starts_a_timeline_only_after_a_rollback() {
+    for (is_rolled_back, has_log) in [(true, true), (true, false), (false, true), (false, false)] {
+        println!("rolled back: {is_rolled_back}, with a log: {has_log}");
+        // Equal seeds give equal data directories. With a log, the lost history has only further segments of a known chain.
+        let [mut world, mut lost] = [(); 2].map(|()| {
+            let mut world = cluster(1, has_log);
+            world.write_percent = 25;
+            world.run_for(seconds(3));
+            world
+        });
+        if is_rolled_back {
+            lost.run_for(seconds(if has_log { 4 } else { 9 }));
+            std::mem::swap(&mut world.store, &mut lost.store);
+            world.now = lost.now;
+            world.random = Stream::new(2, "rollback");
+        }
+        let stored = Vec::from_iter(world.store.catalog().chains.iter().map(|chain| chain.id()));
+        world.outage_until = Duration::MAX;
+        // The second start is beyond the end of the store.
+        for _ in 0..2 {
+            world.members.iter_mut().for_each(|member| member.restart(world.now.0));
+            world.connect_taps();
+            world.run_for(seconds(16));
+        }
+        let applied = world.applied();
+        assert!(applied > world.store.latest());
+        world.members.iter_mut().for_each(|member| member.wal_start = applied);
+        (world.outage_until, world.write_percent) = (Duration::ZERO, 5);
+        world.run_for(8 * INTERVAL);
+
+        let catalog = world.store.catalog();
+        assert_eq!(catalog.timeline_count() > 1, is_rolled_back);
+        assert_eq!(catalog.plan(Target::Latest, None).is_err(), is_rolled_back);
+        assert_eq!(stored.iter().all(|id| catalog.chain(*id).is_some()), is_rolled_back);
+    }
+}
+
+#[test]
 fn unmounted_store_and_wrong_clock_are_reported_and_backups_resume() {
     let mut world = cluster(1, true);
     world.run_for(2 * INTERVAL);

@@ -141,6 +141,7 @@ fn retention_gets_shorter_only_when_all_voters_say_so_and_have_the_same_data() {
         store: None,
         history_ids: Default::default(),
         lineage: Default::default(),
+        written: None,
         policy: None,
     });
     assert!(count_later(&mut world) > KEEP);

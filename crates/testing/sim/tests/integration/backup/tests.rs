@@ -41,6 +41,7 @@ fn member_that_archives_into_another_store_does_not_stop_the_log() {
         store: Some(ChainId::new(Time(1), 1).into()),
         history_ids: Default::default(),
         lineage: Default::default(),
+        written: None,
         policy: None,
     });
     world.run_for(seconds(10));
