@@ -131,6 +131,8 @@ impl Data {
         let survey = quorum_loss::examine(open_sources(paths, flags)?).map_err(Failure::error)?;
         let recovery = survey.dry_run(&options).map_err(Failure::error)?;
         let contents = survey.contents();
+        // A damaged record counts as missing: these commands are the way out of damage, and replace the file.
+        let read = |file| contents.first().and_then(|content| read_own_file(&content.path, file));
         let facts = recovery::Data {
             name: member.config().name.clone(),
             member_id: contents.first().and_then(|content| content.member_id),
@@ -143,7 +145,10 @@ impl Data {
                 revision: recovery.revision,
                 committed_revision: recovery.committed_revision,
             },
-            recovered: contents.first().and_then(|content| read_record(&content.path)),
+            recovered: read(OwnFile::Recovered).and_then(|json| serde_json::from_slice(&json).ok()),
+            origin: read(OwnFile::Origin)
+                .and_then(|json| serde_json::from_slice(&json).ok())
+                .unwrap_or_default(),
         };
         Ok(Self { survey, options, recovery, facts })
     }
@@ -171,8 +176,6 @@ impl Data {
     }
 }
 
-/// Returns `None` for a damaged record too: these commands are the way out of damage, and replace the file.
-fn read_record(data: &Path) -> Option<recovery::Recovered> {
-    let content = OwnFile::Recovered.read(&*RealDir::open(data.join("member")).ok()?).ok()??;
-    serde_json::from_slice(&content).ok()
+fn read_own_file(data: &Path, file: OwnFile) -> Option<Vec<u8>> {
+    file.read(&*RealDir::open(data.join("member")).ok()?).ok()?
 }

@@ -28,7 +28,8 @@ also without --auto-join. If it lacks the credentials for that, or runs etcd, th
 Use it on the other members after 'recover --in-place' or 'snapshot restore --in-place', and on a member
 whose data is damaged or lost. Stop the member first.
 
-It refuses unless the other members have a quorum without this one, and a later revision. It deletes nothing.";
+It refuses unless the other members have a quorum without this one, and a later revision or a restore that has left this one out.
+It deletes nothing.";
 
 /// The space that a new member needs besides its database: two WAL files, and its reserve.
 const ROOM_BYTES: u64 = 200 << 20;

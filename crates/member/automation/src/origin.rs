@@ -17,10 +17,14 @@
 //!
 //! A member writes its source at its first start, so the tool that has restored it does not matter. etcd and earlier releases make no claim,
 //! and are always admitted. A peer that has met such a member also admits it later, when it runs this release without a record.
+//!
+//! A member's status has its whole record, so that `etcdctl doctor` and `etcdutl reset` [get the same result](Record::conflict_with).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+
+use crate::MemberStatus;
 
 /// Where the data of a member came from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +100,14 @@ impl Record {
             known: self.peers.get(&peer).copied(),
             awaits: self.awaited.contains(&peer),
         }
+    }
+
+    /// Returns why this member, whose ID is `own_id`, and the member with this status refuse each other, if they do. The two must have the
+    /// same cluster ID.
+    #[must_use]
+    pub fn conflict_with(&self, own_id: u64, peer: &MemberStatus) -> Option<Conflict> {
+        let theirs = peer.origin.as_ref()?.claim(own_id);
+        self.claim(peer.member_id?).check(&theirs).err()
     }
 
     /// Records a peer that was admitted, with its claim if it makes one. Returns whether the record has changed.

@@ -3,6 +3,7 @@
 use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId, Written};
 use serde::{Deserialize, Serialize};
 
+use crate::origin::Record;
 use crate::recovery::Recovered;
 
 /// The path of the status on the peer port.
@@ -112,6 +113,9 @@ pub struct MemberStatus {
     /// The record of the recovery or restore that has made this member a new cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub recovered: Option<Box<Recovered>>,
+    /// Where its data came from. Releases before 0.6 do not tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Box<Record>>,
 }
 
 /// Whether a database is independent of those of the other members. The names are those that release 0.1.0 reads.

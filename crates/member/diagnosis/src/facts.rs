@@ -285,6 +285,21 @@ pub struct Link {
     pub error: Option<String>,
     /// How far the other member's clock is ahead; negative if it is behind.
     pub clock_ahead_seconds: Option<f64>,
+    /// Why the two refuse each other, if a restore is the reason.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_conflict: Option<RestoreConflict>,
+}
+
+/// How the data of a member differs from that of the other end of its [`Link`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreConflict {
+    /// Only the other member was restored.
+    OwnDataIsOld,
+    /// Only this member was restored.
+    PeerDataIsOld,
+    /// The two were restored from different data.
+    DifferentRestores,
 }
 
 /// The validity of a certificate.

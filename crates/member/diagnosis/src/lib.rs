@@ -24,8 +24,8 @@ pub use checks::{
 pub use command::Connection;
 pub use facts::{
     Backups, Build, Certificate, DATA_DIR, Descriptors, Elections, Facts, Latency, Link,
-    MemberInfo, PeerFacts, QUOTA_SETTING, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS, SavedBackup,
-    UnknownPeer, Volume,
+    MemberInfo, PeerFacts, QUOTA_SETTING, RestoreConflict, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
+    SavedBackup, UnknownPeer, Volume,
 };
 pub use settings::{Setting, Settings};
 pub use usage::{

@@ -184,9 +184,9 @@ impl Transport {
                 receiver = %self.shared.identity.member_id,
                 count,
                 reason = %conflict,
-                advice = "Decide which data to keep. Stop each member that has the other data, and move that data aside. If the remaining \
-                          members have a quorum, `etcdutl reset` does that, and lets the member join them. Otherwise stop all members, and \
-                          restore each from the same file",
+                advice = "Decide which data to keep. If restored members have that data and a quorum, stop each other member, and run \
+                          `etcdutl reset` there. Otherwise stop all members, and restore each from the same file. `etcdctl doctor` names \
+                          the members, and the command for giving up a restore",
                 "refused a member whose data does not continue the same restore"
             );
         }

@@ -9,6 +9,7 @@ use machine::Member;
 use serde::{Deserialize, Serialize};
 
 use super::{Address, is_quorum};
+use crate::origin;
 
 /// The least number that a new cluster adds to its revision by default.
 pub const REVISION_BUMP: i64 = 1_000_000_000;
@@ -30,6 +31,8 @@ pub struct Data {
     pub end: Source,
     /// The record of the recovery or restore that has created it.
     pub recovered: Option<Recovered>,
+    /// The record by which its peers admit or refuse it.
+    pub origin: origin::Record,
 }
 
 /// A state of a cluster, from which a new one can be made.

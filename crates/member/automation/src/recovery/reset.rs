@@ -1,7 +1,7 @@
 //! Whether a member's data may be moved aside, and how the member then joins.
 //!
 //! A reset needs evidence that nothing depends on the data: while the member is stopped, a cluster serves a linearizable read, and
-//! [is later](is_later) than the data. So it is refused on the survivor of a lost quorum, before and after the recovery.
+//! [is later](is_later) than the data, or [was restored without it](is_replaced_by_restore). So it is refused on the survivor of a lost quorum, before and after the recovery.
 
 use std::collections::BTreeSet;
 
@@ -10,6 +10,7 @@ use machine::Member;
 
 use super::{Address, Data, Guard, REVISION_BUMP, Refusal, Step, addresses};
 use crate::MemberStatus;
+use crate::origin::Conflict;
 
 /// The program that runs a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -164,7 +165,24 @@ pub(super) fn is_later(is_same_cluster: bool, revision: i64, own_revision: i64) 
     revision.saturating_sub(own_revision) >= lead_min
 }
 
+/// Returns whether the cluster was restored with its old IDs, and refuses this data for that. Its revision then says nothing: a plain restore
+/// goes back to that of the file.
+///
+/// The opposite case is no evidence. If only this member was restored, the others may be empty members that have bootstrapped again.
+fn is_replaced_by_restore(cluster: &Working, data: &Data) -> bool {
+    let Some(own_id) = data.member_id else { return false };
+    let is_restored_without_it =
+        |status: &MemberStatus| match data.origin.conflict_with(own_id, status) {
+            Some(Conflict::OwnDataIsOld | Conflict::DifferentRestores) => true,
+            Some(Conflict::PeerDataIsOld) | None => false,
+        };
+    data.end.cluster_id == Some(cluster.id) && cluster.statuses.iter().any(is_restored_without_it)
+}
+
 fn check_is_later(cluster: &Working, others: &[Address], data: &Data) -> Result<(), Refusal> {
+    if is_replaced_by_restore(cluster, data) {
+        return Ok(());
+    }
     let is_same_cluster = data.belongs_to(cluster.id, &cluster.members);
     // Only its own cluster has decided about the entries above the commit index, and may have dropped them.
     let own = if is_same_cluster { data.end.committed_revision } else { data.source().revision };
@@ -182,6 +200,9 @@ fn check_is_later(cluster: &Working, others: &[Address], data: &Data) -> Result<
 
 /// Compares the data with the state that another cluster was made from.
 fn find_later_writes(cluster: &Working, data: &Data) -> LaterWrites {
+    if is_replaced_by_restore(cluster, data) {
+        return LaterWrites::Possible(data.source().revision);
+    }
     if data.belongs_to(cluster.id, &cluster.members) {
         return LaterWrites::No;
     }

@@ -6,6 +6,7 @@ mod consensus;
 mod damage;
 mod network;
 mod process;
+mod restores;
 mod setup;
 mod storage;
 mod unknown_peers;
@@ -480,6 +481,9 @@ pub fn diagnose_silence(cluster: &Cluster, silent: &[String], errors: &[String])
 /// Runs all checks.
 #[must_use]
 pub fn diagnose(cluster: &Cluster) -> Diagnosis {
+    if let Some(diagnosis) = restores::diagnose(cluster) {
+        return diagnosis;
+    }
     let mut diagnosis = Diagnosis::default();
     unknown_peers::check(cluster, &mut diagnosis);
     consensus::check(cluster, &mut diagnosis);

@@ -1,5 +1,5 @@
 use super::*;
-use crate::facts::{Backups, Certificate, Elections, Link};
+use crate::facts::{Backups, Certificate, Elections, Link, RestoreConflict};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -79,6 +79,37 @@ fn link_is_broken_if_one_side_cannot_dial_but_not_while_raft_reconnects() {
     assert_eq!(findings(|facts| facts.links.iter_mut().for_each(|link| link.is_up = false)), NONE);
     let refused = Link { to: "b".into(), error: Some("refused".into()), ..Link::default() };
     assert_eq!(findings(|facts| facts.links[0] = refused), ["broken-link -"]);
+}
+
+#[test]
+fn conflict_after_a_restore_is_the_only_finding_and_has_a_command_that_passes() {
+    for (conflict, evidence, command) in [
+        (RestoreConflict::PeerDataIsOld, "b was left out of the restore of a", "etcdutl reset"),
+        (
+            RestoreConflict::DifferentRestores,
+            "a and b were restored from different data",
+            "etcdutl reset",
+        ),
+        (
+            RestoreConflict::OwnDataIsOld,
+            "a was left out of the restore of b",
+            "etcdutl reset --skip-revision-check",
+        ),
+    ] {
+        let mut cluster = healthy();
+        cluster.members[0].facts.as_mut().unwrap().links[0] =
+            Link { to: "b".into(), restore_conflict: Some(conflict), ..Link::default() };
+        cluster.members[1].facts = None;
+        let found = diagnose(&cluster).findings;
+        assert_eq!(found.len(), 1);
+        assert_eq!(found[0].member.as_deref(), Some("b"));
+        assert_eq!((found[0].evidence.as_str(), found[0].command.as_str()), (evidence, command));
+
+        for facts in cluster.members.iter_mut().filter_map(|member| member.facts.as_mut()) {
+            facts.has_leader = false;
+        }
+        assert_eq!(diagnose(&cluster).findings[0].command, cluster.recheck());
+    }
 }
 
 #[test]

@@ -120,9 +120,9 @@ impl Member {
             snap_dir: Arc::clone(&parts.dirs.snap),
         });
         let has_no_peers = founded_alone(config, parts.machine.membership());
-        let (origin, origin_changes) =
-            watch::channel(super::origin::read(config)?.unwrap_or_default());
-        let streams = connect_peers(&server, &parts, dialler, joining, origin)?;
+        server.peers.origin.send_replace(super::origin::read(config)?.unwrap_or_default());
+        let origin_changes = server.peers.origin.subscribe();
+        let streams = connect_peers(&server, &parts, dialler, joining)?;
         let Threads { stages, failed, watching, activities } =
             start_threads(&server, parts, node_inbox, streams, feed.map(Tap::new), epoch)?;
         let mut tasks = spawn_tasks(&server, activities, wal_scrubber);
@@ -375,7 +375,6 @@ fn connect_peers(
     parts: &::bootstrap::Member,
     dialler: &Dialler,
     joining: Option<Joining>,
-    origin: watch::Sender<automation::origin::Record>,
 ) -> Result<Streams, StartError> {
     let LocalMember { cluster_id, member_id, version } = server.local;
     let Pipeline { cluster, peers, pacer, .. } = server.pipeline.clone();
@@ -397,7 +396,7 @@ fn connect_peers(
             poller: Arc::clone(&poller),
         },
         peer::SizeLimits::new(&server.memory.limits, server.config.max_request_bytes),
-        peers.transport_host(cluster, pacer, server.storage.volumes.clone(), origin),
+        peers.transport_host(cluster, pacer, server.storage.volumes.clone()),
         tokio::runtime::Handle::current(),
     );
     // A joining member has no membership yet: the log or a snapshot brings it. Until then, the members of `--initial-cluster`

@@ -28,6 +28,8 @@ pub(crate) struct Peers {
     client: Arc<PeerClient>,
     /// Set when this member no longer belongs to the cluster.
     removed: watch::Sender<bool>,
+    /// The content of `member/ORIGIN`. The start sets it, and the transport adds the peers that it admits.
+    pub(crate) origin: watch::Sender<Record>,
     pub(crate) address_wait: AddressWait,
 }
 
@@ -47,6 +49,7 @@ impl Peers {
             transport: OnceLock::new(),
             client,
             removed: watch::channel(false).0,
+            origin: watch::Sender::new(Record::default()),
             address_wait: AddressWait::new(Instant::now()),
         }
     }
@@ -130,14 +133,13 @@ impl Peers {
         cluster: Arc<ClusterView>,
         pacer: Arc<Pacer>,
         volumes: stages::Volumes,
-        origin: watch::Sender<Record>,
     ) -> Arc<dyn Host> {
         Arc::new(TransportHost {
             node: self.node.clone(),
             cluster,
             pacer,
             volumes,
-            origin,
+            origin: self.origin.clone(),
             removed: self.removed.clone(),
         })
     }

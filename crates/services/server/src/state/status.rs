@@ -49,6 +49,7 @@ impl Server {
         let space = health.space.borrow().clone();
         let is_defragmenting = *health.defragmentations.borrow() > 0;
         let jobs = self.jobs.borrow().clone();
+        let origin = peers.origin.borrow().clone();
         MemberStatus {
             member_id: Some(self.local.member_id.0),
             token: config.initial_cluster_token.clone(),
@@ -80,6 +81,7 @@ impl Server {
             store: jobs.store,
             is_starting: jobs.is_starting,
             recovered: jobs.recovered,
+            origin: Some(Box::new(origin)),
             history_ids: jobs.history_ids,
             lineage: jobs.lineage,
             written: jobs.written,

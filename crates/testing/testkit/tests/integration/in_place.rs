@@ -143,6 +143,38 @@ fn in_place_reset_keeps_the_survivor_when_empty_members_have_bootstrapped_again(
 }
 
 #[test]
+fn in_place_reset_follows_doctor_for_a_member_that_a_plain_restore_has_left_out() {
+    let mut site = Site::running(3, &[NO_HEALTH_CHECK]);
+    let file = site.path("snapshot.db");
+    put(&site, 0, "saved");
+    site.ctl(0, &format!("snapshot save {}", file.display())).unwrap();
+    put(&site, 2, "later");
+    (0..3).for_each(|member| site.stop(member));
+    let list = [0, 1, 2].map(|member| format!("m{member}={}", site.peer_url(member))).join(",");
+    for member in 0..2 {
+        fs::remove_dir_all(site.data(member)).unwrap();
+        site.utl(&format!(
+            "snapshot restore {} --name=m{member} --data-dir={} --initial-cluster={list} --initial-advertise-peer-urls={}",
+            file.display(),
+            site.data(member).display(),
+            site.peer_url(member)
+        ));
+    }
+    (0..3).for_each(|member| site.start(member, &[]));
+    site.wait_for_value(0, "saved");
+    site.wait_until(2, "doctor names the cause", || {
+        let report = site.doctor(0);
+        report.contains("m2 was left out of the restore") && report.contains("etcdutl reset")
+    });
+
+    site.kill(2);
+    succeeds(&site, 2, RESET, "may have later writes");
+    site.start(2, &[]);
+    site.wait_for_voters(0, 3);
+    site.wait_for_value(2, "saved");
+}
+
+#[test]
 fn in_place_commands_see_through_a_first_node_that_has_bootstrapped_again() {
     // As with kubeadm, the first member lists only itself.
     let mut site = Site::running(1, &[NO_HEALTH_CHECK]);

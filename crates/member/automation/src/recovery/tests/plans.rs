@@ -1,6 +1,7 @@
 //! The plans and refusals of `recover`, `snapshot restore --in-place` and `reset`.
 
 use super::*;
+use crate::origin;
 
 /// The ID of the cluster `abc`, in which the data is that of `a`.
 const OWN: u64 = 5;
@@ -33,6 +34,7 @@ fn data(names: &str) -> Data {
         last_index: 600,
         end: source(2, 490, 500),
         recovered: None,
+        origin: origin::Record::default(),
     }
 }
 
@@ -150,6 +152,26 @@ fn reset_needs_a_cluster_that_is_later_than_the_data() {
     let cluster = || working(OTHER, REVISION_BUMP + 500);
     assert!(!is_refused(&Data { recovered: recovered.clone(), ..at(REVISION_BUMP) }, cluster()));
     assert!(is_refused(&Data { recovered, ..at(REVISION_BUMP + 1) }, cluster()));
+}
+
+#[test]
+fn reset_accepts_a_lower_revision_of_a_cluster_that_was_restored_without_the_member() {
+    let restored = |hash| origin::Record::restored(hash, 1, [b'a', b'b'].map(u64::from).into());
+    let later_writes = |own, id, theirs| {
+        let status = MemberStatus {
+            member_id: Some(b'b'.into()),
+            origin: Some(Box::new(theirs)),
+            ..MemberStatus::default()
+        };
+        let cluster = Working { statuses: vec![status], ..working(id, 300) };
+        reset(&Data { origin: own, ..data("abc") }, &cluster).ok().map(|plan| plan.later_writes)
+    };
+    let unrestored = origin::Record::default;
+    assert_eq!(later_writes(unrestored(), OWN, restored(7)), Some(LaterWrites::Possible(500)));
+    assert_eq!(later_writes(restored(8), OWN, restored(7)), Some(LaterWrites::Possible(500)));
+    assert_eq!(later_writes(restored(7), OWN, restored(7)), None);
+    assert_eq!(later_writes(restored(7), OWN, unrestored()), None);
+    assert_eq!(later_writes(unrestored(), OTHER, restored(7)), None);
 }
 
 #[test]

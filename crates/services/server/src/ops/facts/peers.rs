@@ -4,11 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use address::Url;
-use diagnosis::{Facts, Link, PeerFacts, UnknownPeer};
+use automation::origin::Conflict;
+use diagnosis::{Facts, Link, PeerFacts, RestoreConflict, UnknownPeer};
 use futures_util::future::join_all;
 use http::StatusCode;
 use ids::MemberId;
 
+use crate::ops::peer_status;
 use crate::state::Server;
 
 /// Time for the probes of one member.
@@ -95,9 +97,24 @@ async fn link(server: &Server, member: &machine::Member) -> Link {
             let is_up = server.peers.active_since(member.id).is_some();
             let error = "a process responds at its peer URL without a raft connection; it may belong to another cluster";
             let error = (!is_up).then(|| error.to_owned());
-            Link { to, is_up, rtt_seconds: Some(rtt.as_secs_f64()), error, clock_ahead_seconds }
+            let restore_conflict =
+                if is_up { None } else { Box::pin(restore_conflict(server, member)).await };
+            let rtt_seconds = Some(rtt.as_secs_f64());
+            Link { to, is_up, rtt_seconds, error, clock_ahead_seconds, restore_conflict }
         }
     }
+}
+
+/// Returns why this member and the other refuse each other, if a restore is the reason.
+async fn restore_conflict(server: &Server, member: &machine::Member) -> Option<RestoreConflict> {
+    let status = peer_status::fetch_one(server, member).await;
+    let conflict =
+        server.peers.origin.borrow().conflict_with(server.local.member_id.0, status.known()?)?;
+    Some(match conflict {
+        Conflict::OwnDataIsOld => RestoreConflict::OwnDataIsOld,
+        Conflict::PeerDataIsOld => RestoreConflict::PeerDataIsOld,
+        Conflict::DifferentRestores => RestoreConflict::DifferentRestores,
+    })
 }
 
 #[derive(Debug, Clone, Copy)]

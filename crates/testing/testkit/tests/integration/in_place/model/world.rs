@@ -173,6 +173,7 @@ impl Disk {
             last_index: self.history.log.len() as u64,
             end: self.history.source(),
             recovered: self.recovered.clone(),
+            origin: automation::origin::Record::default(),
         }
     }
 }
