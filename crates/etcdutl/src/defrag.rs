@@ -40,6 +40,9 @@ fn rewrite(data: &Path, accepts_damage: bool) -> Result<(), String> {
     let old_owner = owner()?;
     let dir = RealDir::open_for_tool(&snap, Some(old_owner)).map_err(missing)?;
     let options = backend::Options { initial_map_bytes: 0, ..backend::Options::default() };
+    if accepts_damage {
+        check_is_well_formed(&dir, &options)?;
+    }
     let open = if accepts_damage { backend::open_accepting_damage } else { backend::open };
     let (mut writer, reader) = open(&dir, &options).map_err(|error| error.to_string())?;
     let before = reader.size();
@@ -96,6 +99,31 @@ fn rewrite(data: &Path, accepts_damage: bool) -> Result<(), String> {
         log::warn(CALLER, message, &[("path", text(&path)), ("uid", old_owner.uid.to_string())]);
     }
     if accepts_damage { check_has_snapshot(&dir, applied, &path) } else { Ok(()) }
+}
+
+/// Fails if valid checksums would not let the member start, because it cannot read a page or a row. Changes nothing, so the old checksums
+/// still show the damage.
+fn check_is_well_formed(dir: &Arc<dyn Dir>, options: &backend::Options) -> Result<(), String> {
+    let refusal = |problem: String| {
+        format!(
+            "{problem}. Nothing was changed, because a member cannot start on a database with a malformed page or row. Keep this \
+             directory. Run `etcdutl recover --dry-run` on the data directories of all members, or accept the data of another member, or \
+             restore a backup with `etcdutl snapshot restore`"
+        )
+    };
+    // Opening can write, to create a missing bucket.
+    let overlay = vfs::overlay::over(Arc::clone(dir));
+    let (_writer, reader) = backend::open_accepting_damage(&overlay, options).map_err(|error| {
+        use backend::Error::{BucketMissing, CorruptRow};
+        if error.is_damage() || matches!(error, CorruptRow { .. } | BucketMissing { .. }) {
+            refusal(error.to_string())
+        } else {
+            error.to_string()
+        }
+    })?;
+    let view = reader.view();
+    machine::check_small_buckets(&view).map_err(|error| refusal(error.to_string()))?;
+    mvcc::Loaded::read(&view).map(drop).map_err(|error| refusal(error.to_string()))
 }
 
 /// Fails if the member cannot start, because it took a raft snapshot while it was quarantined.

@@ -549,6 +549,35 @@ fn single_member_with_a_malformed_row_names_the_ways_on() {
 }
 
 #[test]
+fn malformed_row_is_not_accepted_and_keeps_its_checksums() {
+    with_cluster(&["ours"], async |cluster| {
+        cluster.stop_node(0).await?;
+        let path = file(cluster, 0, "snap/db");
+        // Before the value are its tag and length, three fields of 2 bytes, and the key with its tag and length. The row's key ends
+        // with `_` and 8 bytes.
+        let places: [fn(usize) -> usize; 4] =
+            [|value| value - 1, |value| value - 15, |value| value - 16, |value| value - 25];
+        for place in places {
+            flip(&path, place);
+            let before = std::fs::read(&path)?;
+            let mut etcdutl =
+                std::process::Command::new(testkit::programs::ours()?.etcdutl.unwrap());
+            etcdutl.args(["defrag", "--accept-damage", "--data-dir"]);
+            let output = etcdutl.arg(cluster.nodes()[0].data_dir()).timed_output().unwrap();
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(
+                !output.status.success() && error.contains("etcdutl recover --dry-run"),
+                "{error}"
+            );
+            assert!(std::fs::read(&path)? == before, "the database has changed");
+            flip(&path, place);
+        }
+        assert!(defrag(cluster, 0, &["--accept-damage"]));
+        Ok(())
+    });
+}
+
+#[test]
 fn single_member_with_a_byte_that_flipped_while_it_was_down_serves_nothing_until_it_is_accepted() {
     with_cluster(&["ours"], async |cluster| {
         let save = |cluster: &Cluster| {
