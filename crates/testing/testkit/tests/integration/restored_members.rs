@@ -8,6 +8,8 @@ use testenv::CommandExt as _;
 use testkit::member::{Layout, Member, Options};
 use testkit::{embed, programs};
 
+use crate::http::send;
+
 const REFUSED: &str = "refused a member whose data does not continue the same restore";
 
 /// Three stopped members, and the snapshot files `old` and `new`, which have these values under the key `config`.
@@ -107,6 +109,33 @@ fn member_from_another_file_is_refused_until_it_is_restored_from_the_same() {
     site.check_third_is_refused(&others, "restored from different data", "new");
     site.restore(2, "new");
     site.check_value(&site.spawn(2, &site.ours), "new");
+}
+
+#[test]
+fn member_from_a_file_that_differs_only_in_v2_data_is_refused() {
+    let site = Site::new();
+    let tools = programs::ours().unwrap();
+    let store = site.folder.path().join("backups");
+    let options = Options::new(&site.ours, &site.folder.path().join("source"));
+    let url = format!("--backup-url={}", store.display());
+    let source = Member::start(&options.with(&["--enable-v2", &url])).unwrap();
+    site.etcdctl(&source, &["put", "config", "same"]);
+    for file in ["first", "second"] {
+        let form = "Content-Type: application/x-www-form-urlencoded\r\n";
+        let (code, body) =
+            send(&source.endpoint(), "PUT /v2/keys/a", form, &format!("value={file}"));
+        assert!(matches!(code, 200 | 201), "{body}");
+        site.etcdctl(&source, &["snapshot", "create"]);
+        let mut export = Command::new(tools.etcdutl.as_ref().unwrap());
+        site.run(export.args(["snapshot", "export"]).arg(&store).arg(file));
+    }
+    source.kill().unwrap();
+
+    for (index, file) in ["second", "second", "first"].into_iter().enumerate() {
+        site.restore(index, file);
+    }
+    let others = site.start_all(&[0, 1]);
+    site.check_third_is_refused(&others, "restored from different data", "same");
 }
 
 #[test]

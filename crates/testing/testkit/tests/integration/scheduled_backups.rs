@@ -795,8 +795,14 @@ fn full_backup_is_due_once_if_the_last_one_lacks_the_v2_data() {
         formats.sort_unstable();
         formats
     };
-    until(&member, || formats().contains(&4));
-    // A further backup would follow the next survey at once.
-    std::thread::sleep(Duration::from_millis(1500));
+    reach(&member, SUCCESSES, 1.0);
+    stop(member);
+
+    // The first survey sets this metric, and starts any backup that is due.
+    let member = site.start("data", &["--enable-v2"]);
+    until(&member, || {
+        testenv::metric(&get(&member.endpoint(), "/metrics").1, LAST_SUCCESS) > Some(0.0)
+    });
+    assert!(metric(&member, "retcd_backup_inflight") < 1.0);
     assert_eq!(formats(), [1, 4]);
 }
