@@ -156,7 +156,7 @@ fn reset_needs_a_cluster_that_is_later_than_the_data() {
 
 #[test]
 fn reset_accepts_a_lower_revision_of_a_cluster_that_was_restored_without_the_member() {
-    let restored = |hash| origin::Record::restored(hash, 1, [b'a', b'b'].map(u64::from).into());
+    let restored = |hash| origin::Record::restored(hash, 1, b"ab".map(u64::from).into());
     let later_writes = |own, id, theirs| {
         let status = MemberStatus {
             member_id: Some(b'b'.into()),
