@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
+
 /// `%q` of a string that may hold any bytes: invalid UTF-8 becomes `\xNN`.
 ///
-/// Rust's tables decide which characters are printable. They may differ from Go's for recent additions to Unicode.
+/// The tables of `unicode-properties` decide which characters are printable. They may differ from Go's for recent additions to Unicode.
 pub fn quote(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -39,12 +41,11 @@ fn push_quoted(text: &mut String, c: char) {
 
 /// Printable as `unicode.IsPrint`: graphic, and no space but the ASCII one.
 pub fn is_print(c: char) -> bool {
-    if matches!(c, ' ' | '\'' | '"' | '\\') {
-        return true;
+    if c.is_ascii() {
+        return !c.is_ascii_control();
     }
-    // Inside a string `escape_debug` leaves combining marks alone, which Go prints too.
-    let in_string: String = format!("x{c}").escape_debug().collect();
-    !c.is_whitespace() && !in_string.contains('\\')
+    let group = c.general_category_group();
+    group != GeneralCategoryGroup::Separator && group != GeneralCategoryGroup::Other
 }
 
 /// Reads a Go string literal, `"..."` with escapes or `` `...` ``, at the start of the text: the value and what follows it.
