@@ -135,10 +135,6 @@ async fn ask_in_turn(servers: &[Server], attempts: u32, name: &Name, kind: Recor
                 Err(error) if error.is_no_records_found() => return Ok(Vec::new()),
                 Err(NetError::Timeout) => Reason::TimedOut,
                 Err(NetError::Dns(DnsError::ResponseCode(_))) => Reason::ServerMisbehaving,
-                // The resolver reports this for every error of a socket.
-                Err(NetError::NoConnections) => {
-                    Reason::Other(format!("name server {} cannot be reached", server.address))
-                }
                 Err(error) => Reason::Other(format!("name server {}: {error}", server.address)),
             };
             failure = failure.or(Some(reason));

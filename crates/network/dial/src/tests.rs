@@ -375,7 +375,8 @@ async fn lookup_fails_at_once_without_a_name_server() {
     assert_eq!(files.resolve("m1.test").await.unwrap_err(), "lookup m1.test: server misbehaving");
     // Without the file the name server would be on this machine. Nothing listens on port 1.
     let error = Files::new(1).resolve("m1.test").await.unwrap_err();
-    assert_eq!(error, "lookup m1.test: name server 127.0.0.1:1 cannot be reached");
+    assert!(error.starts_with("lookup m1.test: name server 127.0.0.1:1: "), "{error}");
+    assert!(error.contains("Connection refused"), "{error}");
     assert_eq!(files.resolve("").await.unwrap_err(), "lookup : no such host");
 }
 
