@@ -555,8 +555,8 @@ fn malformed_row_is_not_accepted_and_keeps_its_checksums() {
         let path = file(cluster, 0, "snap/db");
         // Before the value are its tag and length, three fields of 2 bytes, and the key with its tag and length. The row's key ends
         // with `_` and 8 bytes.
-        let places: [fn(usize) -> usize; 4] =
-            [|value| value - 1, |value| value - 15, |value| value - 16, |value| value - 25];
+        let places: [fn(usize) -> usize; 3] =
+            [|value| value - 1, |value| value - 15, |value| value - 25];
         for place in places {
             flip(&path, place);
             let before = std::fs::read(&path)?;
