@@ -124,7 +124,10 @@ mod tests {
             key_identifier_method: KeyIdMethod::Sha256,
         };
         let list = params
-            .signed_by(&Issuer::new(CertificateParams::default(), KeyPair::generate().unwrap()))
+            .signed_by(&Issuer::new(
+                CertificateParams::default(),
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            ))
             .unwrap();
         let (der, text) = (list.der().to_vec(), list.pem().unwrap());
         let count = |first: &[u8], second: &[u8]| {

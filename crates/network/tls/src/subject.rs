@@ -84,7 +84,7 @@ mod tests {
             for (kind, name) in kinds.into_iter().zip(&names) {
                 params.distinguished_name.push(kind, name.clone());
             }
-            let key = KeyPair::generate().unwrap();
+            let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             std::fs::write(&file, params.self_signed(&key).unwrap().pem()).unwrap();
             assert_eq!(common_name(&file).unwrap().as_deref(), expected, "{names:?}");
         }

@@ -452,7 +452,7 @@ impl Pki {
         holder: &mut Holder,
         (stem, ca): (&str, &str),
     ) -> Result<(), Error> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         self.issue(name, holder, (stem, ca), (&key, random_serial()))?;
         self.folder.write(format!("{}/{stem}-key.pem", holder.folder(name)), key.serialize_pem());
         Ok(())

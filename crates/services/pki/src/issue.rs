@@ -37,7 +37,8 @@ impl Ca {
         since: i64,
         days: u32,
     ) -> Result<(Self, String, String), Error> {
-        let (key, not_after) = (KeyPair::generate()?, days_from_now(days));
+        let (key, not_after) =
+            (KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?, days_from_now(days));
         let (mut params, not_before) =
             (ca_params(name, not_after), since.min(now()) - BACKDATING_SECONDS);
         params.not_before = time(not_before).into();

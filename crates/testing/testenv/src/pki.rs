@@ -26,7 +26,9 @@ pub fn params(name: &str, hosts: &[&str]) -> CertificateParams {
 pub fn ca(mut params: CertificateParams, file: &Path) -> Issuer {
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let issuer = Issuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let issuer =
+        Issuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap();
     std::fs::write(file, issuer.pem()).unwrap();
     issuer
 }
@@ -40,7 +42,7 @@ pub fn sign(
     name: &str,
 ) -> [PathBuf; 2] {
     let (key, files) = (
-        KeyPair::generate().unwrap(),
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
         ["", "-key"].map(|end| folder.join(format!("{name}{end}.pem"))),
     );
     std::fs::write(&files[1], key.serialize_pem()).unwrap();

@@ -428,7 +428,7 @@ async fn tls_self_signed_ca_certificate_is_accepted_if_it_is_trusted() {
     let folder = tempfile::tempdir().unwrap();
     let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = params.self_signed(&key).unwrap();
     let pair =
         Pair { certificate: folder.path().join("one.pem"), key: folder.path().join("one-key.pem") };
@@ -586,7 +586,7 @@ async fn tls_client_may_use_a_ca_certificate_but_a_trusted_leaf_cannot_sign() {
     let mut itself = CertificateParams::new(Vec::new()).unwrap();
     itself.distinguished_name.push(DnType::CommonName, "one");
     let issuer = rcgen::Issuer::new(itself, signer);
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let forged = CertificateParams::new(Vec::new()).unwrap().signed_by(&key, &issuer).unwrap();
     let pair = Pair { certificate: folder.path().join("f.pem"), key: folder.path().join("f.key") };
     fs::write(&pair.certificate, forged.pem()).unwrap();

@@ -34,7 +34,7 @@ pub(crate) fn certificate(folder: &Path, name: &str, end_year: i32) -> tls::Pair
     params.distinguished_name.push(rcgen::DnType::CommonName, name);
     params.not_before = rcgen::date_time_ymd(2020, 1, 1);
     params.not_after = rcgen::date_time_ymd(end_year, 1, 1);
-    let key = rcgen::KeyPair::generate().unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let pair = tls::Pair {
         certificate: folder.join(format!("{name}.pem")),
         key: folder.join(format!("{name}.key")),
