@@ -243,26 +243,11 @@ fn similar(root: &Command, word: &str) -> Vec<&'static str> {
         .filter(|command| {
             // A new command with a short name would be added to the suggestions for many words.
             let is_new = usize::from(command.abbreviation_min > 0);
-            distance(&word, command.name) <= SUGGESTION_DISTANCE_MAX - is_new
+            strsim::levenshtein(&word, command.name) <= SUGGESTION_DISTANCE_MAX - is_new
                 || command.name.starts_with(&word)
         })
         .map(|command| command.name)
         .collect()
-}
-
-/// Levenshtein distance.
-fn distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, ca) in a.chars().enumerate() {
-        let mut next = vec![i + 1];
-        for (cb, (above_left, above)) in b.iter().zip(row.iter().zip(row.iter().skip(1))) {
-            let left = next.last().copied().unwrap_or(0);
-            next.push((above_left + usize::from(ca != *cb)).min(above + 1).min(left + 1));
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or(0)
 }
 
 fn after_dashes(arguments: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
