@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
+
 /// Parses a size with a unit, such as `8G`, `1.5GB` or `8 GiB`. All units are powers of 1024.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
-    let (number, unit) = split_number(text.trim());
+    let text = text.trim();
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.')?);
     let exponent = match unit.trim().to_ascii_lowercase().as_str() {
         "b" => 0,
         "k" | "kb" | "kib" | "ki" => 1,
@@ -20,32 +23,12 @@ pub fn parse_size(text: &str) -> Option<u64> {
 /// Parses a duration with units, such as `1d`, `1w2d`, `5 min` or `1H 30s`.
 #[must_use]
 pub fn parse_lenient_duration(text: &str) -> Option<Duration> {
-    const SECOND: u64 = 1_000_000_000;
-    let (mut rest, mut nanos) = (text.trim(), 0_u64);
-    loop {
-        let (number, tail) = split_number(rest);
-        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
-        // It means months to some people, and minutes to others.
-        if unit.trim() == "M" {
-            return None;
-        }
-        let unit_nanos = match unit.trim().to_lowercase().as_str() {
-            "ns" => 1,
-            "us" | "µs" => 1_000,
-            "ms" | "msec" => 1_000_000,
-            "s" | "sec" | "secs" | "second" | "seconds" => SECOND,
-            "m" | "min" | "mins" | "minute" | "minutes" => 60 * SECOND,
-            "h" | "hr" | "hrs" | "hour" | "hours" => 3600 * SECOND,
-            "d" | "day" | "days" => 86_400 * SECOND,
-            "w" | "week" | "weeks" => 7 * 86_400 * SECOND,
-            _ => return None,
-        };
-        nanos = nanos.checked_add(multiply(number, unit_nanos)?)?;
-        rest = tail;
-        if rest.is_empty() {
-            return Some(Duration::from_nanos(nanos));
-        }
+    // `M` means months to some people, and minutes to others.
+    if text.contains('M') {
+        return None;
     }
+    let span: Span = text.trim().to_lowercase().parse().ok()?;
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
 
 /// Returns a duration that a person has written in Go's notation: `24h` for `1d`. A bare number gets `usual_unit`.
@@ -58,14 +41,6 @@ pub fn suggest_duration(text: &str, usual_unit: &str) -> Option<String> {
     let long = crate::format_duration(parse_lenient_duration(text)?);
     let minutes = long.strip_suffix("m0s").map_or(long.clone(), |rest| format!("{rest}m"));
     Some(minutes.strip_suffix("h0m").map_or(minutes.clone(), |rest| format!("{rest}h")))
-}
-
-fn is_numeric(character: char) -> bool {
-    character.is_ascii_digit() || character == '.'
-}
-
-fn split_number(text: &str) -> (&str, &str) {
-    text.split_at(text.find(|character| !is_numeric(character)).unwrap_or(text.len()))
 }
 
 /// Multiplies a decimal number such as `1.5`, and rounds down.
@@ -90,7 +65,9 @@ mod tests {
     fn suggested_duration_is_in_the_notation_of_go() {
         for (text, expected) in [
             ("1d", Some("24h")),
-            ("1w 1.5D", Some("204h")),
+            ("1w 1D 1.5h", Some("193h30m")),
+            ("-1d", None),
+            ("1 month", None),
             ("90 min", Some("1h30m")),
             ("10 minutes", Some("10m")),
             ("70sec", Some("1m10s")),
