@@ -12,10 +12,22 @@ use jiff::{Span, Timestamp};
 const FORMS: &str = "use a time with its zone, such as 2026-01-31T14:05:00Z or '2026-01-31 15:05 +0100', the output of `date`, \
                      @SECONDS or '10 minutes ago'";
 
-/// The dates that remain when the time of day and the zone are taken out. Each can follow one of [`WEEKDAY_FORMATS`].
-const DATE_FORMATS: [&str; 7] =
-    ["%Y-%m-%d", "%Y/%m/%d", "%b %d %Y", "%d %b %Y", "%B %d %Y", "%d %B %Y", "%d-%b-%Y"];
-const WEEKDAY_FORMATS: [&str; 3] = ["", "%a ", "%A "];
+/// The layouts of a time whose zone was [taken out](split_zone).
+const LAYOUTS: [&str; 9] = [
+    // People, and Go.
+    "%F %R",
+    "%F %T%.f",
+    // systemd.
+    "%a %F %T%.f",
+    // Git, and `date` in the C locale.
+    "%a %b %d %T %Y",
+    // `date` in English locales, and `date -R`.
+    "%a %b %d %I:%M:%S %p %Y",
+    "%a %d %b %Y %I:%M:%S %p",
+    "%a %d %b %Y %T",
+    "%a %d %b %T %Y",
+    "%a, %d %b %Y %T",
+];
 
 pub(super) fn to_time(flags: &Flags) -> Result<Time, Failure> {
     let given = flags.text("to-time");
@@ -44,12 +56,8 @@ fn parse(text: &str, now: Timestamp, local: &TimeZone) -> Result<Timestamp, Stri
     if text.parse::<f64>().is_ok_and(f64::is_finite) {
         return Err(format!("a number could be a revision; for seconds since 1970, write @{text}"));
     }
-    if let Some(seconds) = text.strip_prefix('@') {
-        let is_number = seconds.chars().all(|c| c.is_ascii_digit() || c == '.');
-        let since_epoch = format!("PT{seconds}S").parse().ok().filter(|_| is_number);
-        return since_epoch
-            .and_then(|since| Timestamp::from_duration(since).ok())
-            .ok_or_else(|| FORMS.to_owned());
+    if text.starts_with('@') {
+        return Timestamp::strptime("@%s%.f", text).map_err(|_| FORMS.to_owned());
     }
     if text == "now" {
         return Err(
@@ -66,8 +74,14 @@ fn parse(text: &str, now: Timestamp, local: &TimeZone) -> Result<Timestamp, Stri
         let then = now.to_zoned_datetime(TimeZone::UTC).checked_add(span);
         return then.map(|then| then.timestamp()).map_err(|error| error.to_string());
     }
-    let (date, time, zone) = split(text).ok_or(FORMS)?;
-    let at = parse_date(&date)?.to_datetime(parse_time_of_day(&time)?);
+    // ISO 8601 has a `T` in place of the space.
+    let spaced =
+        if text.get(10..11) == Some("T") { text.replacen('T', " ", 1) } else { text.to_owned() };
+    let (civil_text, zone) = split_zone(&spaced);
+    let fields = LAYOUTS.iter().find_map(|layout| strtime::parse(layout, &civil_text).ok());
+    let fields = fields
+        .ok_or_else(|| format!("it is not a valid date with a year and a time of day; {FORMS}"))?;
+    let at = fields.to_datetime().map_err(|error| format!("the date does not exist: {error}"))?;
     let zone = zone.ok_or(
         "it is ambiguous without a time zone; add UTC, an offset such as +0100, or the word local",
     )?;
@@ -90,70 +104,26 @@ fn without_remark(text: &str) -> &str {
     }
 }
 
-/// Returns the date, the time of day and the zone.
-fn split(text: &str) -> Option<(String, String, Option<&str>)> {
-    let is_of_time = |c: char| c.is_ascii_digit() || ":.,".contains(c);
-    let before = text.split_once(':')?.0.trim_end_matches(|c: char| c.is_ascii_digit());
-    let rest = &text[before.len()..];
-    let (time, rest) = rest.split_at(rest.find(|c| !is_of_time(c)).unwrap_or(rest.len()));
-    let mut words = rest.split_whitespace().peekable();
-    let half = words.next_if(|word| ["AM", "PM"].contains(&word.to_ascii_uppercase().as_str()));
-    // The year is before the zone in Git's times, and after it in those of `date`.
-    let year = words.next_if(|word| word.starts_with(|c: char| c.is_ascii_digit()));
-    let zone = words.next_if(|word| !word.starts_with(|c: char| c.is_ascii_digit()));
-    // Go prints the zone's name after the offset.
-    words.next_if(|word| {
-        zone.is_some_and(|zone| zone.starts_with(['+', '-']))
-            && word.len() > 2
-            && !word.starts_with(|c: char| c.is_ascii_digit())
-    });
-    let date: Vec<_> = before
-        .trim_end_matches(['T', 't'])
-        .split([' ', ','])
-        .filter(|word| !word.is_empty())
-        .chain(year)
-        .chain(words)
-        .collect();
-    Some((date.join(" "), format!("{}{}", time.replace(',', "."), half.unwrap_or_default()), zone))
-}
-
-fn parse_date(text: &str) -> Result<civil::Date, String> {
-    let Some(mut fields) = date_fields(text) else {
-        // 2000 was a leap year, so it has each day.
-        if date_fields(&format!("{text} 2000")).is_some() {
-            return Err(format!(
-                "the date {text:?} has no year; add the year and the zone, as `journalctl -o short-full` prints them"
-            ));
-        }
-        return Err(format!("cannot read {text:?} as a date; write it as YEAR-MONTH-DAY"));
+/// Takes the zone out of a time. The zone is the first word after the time of day that is neither a year, nor `AM` or `PM`.
+///
+/// `Sat Jan 31 03:05:00 PM CET 2026` gives `Sat Jan 31 03:05:00 PM 2026` and `CET`.
+fn split_zone(text: &str) -> (String, Option<&str>) {
+    let mut words: Vec<&str> = text.split_whitespace().collect();
+    let is_zone = |word: &str| {
+        !word.starts_with(|c: char| c.is_ascii_digit()) && !["AM", "PM", "am", "pm"].contains(&word)
     };
-    let weekday = fields.weekday();
-    fields.set_weekday(None);
-    let date = fields.to_date().map_err(|_| format!("the date {text} does not exist"))?;
-    if weekday.is_some_and(|weekday| weekday != date.weekday()) {
-        return Err(format!("the date {text} does not exist: {date} is a {}", date.strftime("%A")));
+    let time = words.iter().position(|word| word.contains(':')).unwrap_or(words.len());
+    let Some(place) = (time..words.len()).find(|place| is_zone(words[*place])) else {
+        return (text.to_owned(), None);
+    };
+    let zone = words.remove(place);
+    // Go prints the zone's name after the offset.
+    if zone.starts_with(['+', '-'])
+        && words.get(place).is_some_and(|word| word.len() > 2 && is_zone(word))
+    {
+        words.remove(place);
     }
-    Ok(date)
-}
-
-fn date_fields(text: &str) -> Option<strtime::BrokenDownTime> {
-    for weekday in WEEKDAY_FORMATS {
-        for date in DATE_FORMATS {
-            if let Ok(fields) = strtime::parse(format!("{weekday}{date}"), text)
-                && fields.year() >= Some(1000)
-            {
-                return Some(fields);
-            }
-        }
-    }
-    None
-}
-
-fn parse_time_of_day(text: &str) -> Result<civil::Time, String> {
-    let parsed = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f%p", "%I:%M%p"]
-        .iter()
-        .find_map(|format| civil::Time::strptime(format, text).ok());
-    parsed.ok_or_else(|| format!("the time of day {text} does not exist"))
+    (words.join(" "), Some(zone))
 }
 
 fn find_zone(name: &str, at: DateTime, local: &TimeZone) -> Result<TimeZone, String> {
@@ -233,7 +203,9 @@ mod tests {
             "2026-01-31T15:05:00,000000000+01:00",
             "2026-01-31 09:05:00-05",
             "2026-01-31 15:05:00 +0100 CET",
-            "2026/01/31 15:05:00 local",
+            "2026-01-31 15:05 local",
+            "2026-01-31T15:05:00 local",
+            "2026-01-31 15:05 +0100",
             "Sat Jan 31 14:05:00 UTC 2026",
             "Sat Jan 31 03:05:00 PM CET 2026",
             "Sat 31 Jan 2026 02:05:00 PM UTC",
@@ -244,8 +216,8 @@ mod tests {
             "2026-01-31 14:05:00 +0000 UTC m=+0.000012345",
             "2026-01-31 17:05:00 +0300 +03",
             "Sat Jan 31 15:05:00 2026 +0100",
-            "Saturday, January 31, 2026 2:05 PM UTC",
-            "Saturday 31 January 2026 03:05:00 PM CET",
+            "Sat 31 Jan 14:05:00 GMT 2026",
+            "Sat 31 Jan 2026 15:05:00 CET",
             "20260131T140500Z",
             "@1769868300",
             "10 minutes ago",
@@ -254,6 +226,7 @@ mod tests {
             assert_eq!(read(text).as_deref(), Ok("2026-01-31T14:05:00Z"), "{text}");
         }
         assert_eq!(read("2026-10-25 02:30 CEST").unwrap(), "2026-10-25T00:30:00Z");
+        assert_eq!(read("Thu Jan  1 00:05:00 UTC 2026").unwrap(), "2026-01-01T00:05:00Z");
         assert_eq!(read("@1769868300.25").unwrap(), "2026-01-31T14:05:00.25Z");
     }
 
@@ -274,18 +247,20 @@ mod tests {
     #[test]
     fn impossible_or_ambiguous_time_is_refused_by_name() {
         for (text, reason) in [
-            ("2025-02-31T12:00:00Z", "2025-02-31 does not exist"),
-            ("Mon Jan 31 14:05:00 UTC 2026", "is a Saturday"),
-            ("2026-01-31 25:00Z", "25:00 does not exist"),
+            ("2025-02-31T12:00:00Z", "not a valid date"),
+            ("2025-02-31 12:00 UTC", "does not exist"),
+            ("Mon Jan 31 14:05:00 UTC 2026", "Saturday"),
+            ("2026-01-31 25:00Z", "not a valid date"),
             ("2026-01-31 14:05", "without a time zone"),
+            ("2026-01-31T14:05:00", "without a time zone"),
             ("2026-01-31 14:05 IST", "IST is ambiguous"),
-            ("2026-01-31 14:05 UTC +0100", "cannot read"),
+            ("2026-01-31 14:05 UTC +0100", "such as"),
             ("2026-10-25 02:30 local", "twice or never"),
             ("2026-03-29 02:30 local", "twice or never"),
-            ("01/02/26 14:05Z", "YEAR-MONTH-DAY"),
-            ("Jan 31 14:05:00 UTC", "has no year"),
+            ("01/02/26 14:05Z", "such as"),
+            ("Jan 31 14:05:00 UTC", "with a year"),
             ("1769868300.25", "write @1769868300.25"),
-            ("2026-01-31 14:05 UTC; or later", "cannot read"),
+            ("2026-01-31 14:05 UTC; or later", "such as"),
             ("2026-01-31T15:05+01:00[UTC]", "offset"),
             ("1 month ago", "use days"),
             ("10 minutes", "such as"),
