@@ -89,16 +89,14 @@ fn detect(line: &mut Vec<u8>, has_begun: bool) -> Option<Encoding> {
 }
 
 fn decode(text: &[u8], encoding: Encoding) -> io::Result<Vec<u8>> {
-    let (pairs, rest) = text.as_chunks::<2>();
-    let units: Vec<u16> = match encoding {
+    let decoded = match encoding {
         Encoding::Bytes => return Ok(text.to_vec()),
-        Encoding::Utf16Le => pairs.iter().map(|pair| u16::from_le_bytes(*pair)).collect(),
-        Encoding::Utf16Be => pairs.iter().map(|pair| u16::from_be_bytes(*pair)).collect(),
+        Encoding::Utf16Le => String::from_utf16le(text),
+        Encoding::Utf16Be => String::from_utf16be(text),
     };
-    match String::from_utf16(&units) {
-        Ok(text) if rest.is_empty() => Ok(text.into_bytes()),
-        Ok(_) | Err(_) => Err(io::Error::new(io::ErrorKind::InvalidData, "invalid UTF-16")),
-    }
+    decoded
+        .map(String::into_bytes)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "invalid UTF-16"))
 }
 
 #[cfg(test)]

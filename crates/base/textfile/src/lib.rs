@@ -21,9 +21,6 @@ pub const BOM: &str = "\u{feff}";
 /// A size limit for files that people write by hand.
 pub const BYTES_MAX: u64 = 16 << 20;
 
-/// Length of a run of ASCII lines that does not occur in UTF-16. It comes from another file that was appended.
-const ASCII_RUN: usize = 24;
-
 /// The last content of each pipe, by its inode. A pipe such as `<(command)` gives its content only once.
 static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
 
@@ -109,34 +106,18 @@ pub fn decode(bytes: &[u8]) -> Result<String, String> {
 /// Converts UTF-16 that begins with a BOM, and leaves any other content as it is.
 ///
 /// # Errors
-/// The content begins as UTF-16, but is cut off or goes on in another encoding.
+/// The content begins as UTF-16, but is not valid.
 pub fn to_utf8(bytes: &[u8]) -> Result<Cow<'_, [u8]>, &'static str> {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
-        [0xFF, 0xFE, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => (rest, u16::from_be_bytes),
+    let text = match bytes {
+        [0xFF, 0xFE, rest @ ..] => String::from_utf16le(rest),
+        [0xFE, 0xFF, rest @ ..] => String::from_utf16be(rest),
         _ => return Ok(Cow::Borrowed(bytes)),
     };
-    let (units, odd) = rest.as_chunks();
-    // Japanese kana look like ASCII too, but have no byte of a line end.
-    let has_ascii = rest
-        .split(|byte| !(b'\t'..=b'~').contains(byte))
-        .any(|run| run.len() >= ASCII_RUN && run[1..run.len() - 1].contains(&b'\n'));
-    let text: Result<String, _> = char::decode_utf16(units.iter().copied().map(unit)).collect();
-    // U+FFFE is the BOM of the other byte order.
-    text.ok()
-        .filter(|text| {
-            odd.is_empty()
-                && !has_ascii
-                && !text.contains('\u{fffe}')
-                && !text.ends_with(|last| is_ascii_line_end(last, unit))
-        })
-        .map(|text| Cow::Owned(text.into_bytes()))
-        .ok_or("the text begins as UTF-16, but is not valid")
-}
-
-/// Returns whether a character is what the last two bytes of a line in ASCII decode to.
-fn is_ascii_line_end(character: char, unit: fn([u8; 2]) -> u16) -> bool {
-    (b'\n'..=b'~').any(|before| u32::from(unit([before, b'\n'])) == u32::from(character))
+    match text {
+        // U+FFFE is the BOM of the other byte order.
+        Ok(text) if !text.contains('\u{fffe}') => Ok(Cow::Owned(text.into_bytes())),
+        Ok(_) | Err(_) => Err("the text begins as UTF-16, but is not valid"),
+    }
 }
 
 #[cfg(test)]
@@ -151,22 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn joined_files_give_the_clean_text_or_an_error() {
-        for text in ["a: 1\nb: 2\n", "log-level: debug\nmax-txn-ops: 1000\n"] {
-            let forms = [
-                text.into(),
-                format!("{BOM}{text}").into(),
-                text.replace('\n', "\r\n").into(),
-                utf16(text, u16::to_le_bytes),
-                utf16(text, u16::to_be_bytes),
-            ];
-            for first in &forms {
-                assert_eq!(decode(&first.repeat(2)), Ok(text.repeat(2)));
-                for second in &forms {
-                    let joined = decode(&[&first[..], second].concat());
-                    assert!(joined.is_err() || joined == Ok(text.repeat(2)), "{joined:?}");
-                }
-            }
+    fn joined_files_of_one_encoding_give_the_clean_text() {
+        let text = "a: 1\nb: 2\n";
+        let (little, big) = (utf16(text, u16::to_le_bytes), utf16(text, u16::to_be_bytes));
+        assert!(decode(&[&little[..], &big[..]].concat()).is_err());
+        assert!(decode(&[text.as_bytes(), &little[..]].concat()).is_err());
+        let marked = format!("{BOM}{text}");
+        for file in [little, big, marked.into(), text.replace('\n', "\r\n").into()] {
+            assert_eq!(decode(&file.repeat(2)), Ok(text.repeat(2)));
         }
     }
 

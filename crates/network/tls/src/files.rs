@@ -339,6 +339,19 @@ mod tests {
     }
 
     #[test]
+    fn ascii_block_after_utf_16_is_reported() {
+        let block = pem::encode("X509 CRL", b"list");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut bytes: Vec<u8> =
+            format!("\u{feff}{block}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        // With an even length, the whole file is valid UTF-16.
+        bytes.extend(block.repeat(2).into_bytes());
+        std::fs::write(&file, bytes).unwrap();
+        let problem = pem::parse(&pem::read(file.path()).unwrap()).problem.unwrap();
+        assert!(problem.contains("a mix of formats"), "{problem}");
+    }
+
+    #[test]
     fn bundle_has_all_its_cas_however_it_is_saved() {
         let [a, b] = ["a", "b"]
             .map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap().cert.pem());

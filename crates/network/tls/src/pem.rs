@@ -49,10 +49,7 @@ impl<'a> Source<'a> {
     }
 
     fn read(self) -> Result<Vec<u8>, Error> {
-        self.text.map_or_else(
-            || read(self.path),
-            |text| Ok(textfile::to_utf8(text).unwrap_or(text.into()).into_owned()),
-        )
+        self.text.map_or_else(|| read(self.path), |text| Ok(to_utf8(text.to_vec())))
     }
 }
 
@@ -79,7 +76,17 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Error> {
     let bytes = textfile::read_bytes(path, FILE_BYTES_MAX)
         .and_then(|bytes| textfile::check_not_encrypted(&bytes).map(|()| bytes))
         .map_err(|source| Error::file(path, source))?;
-    Ok(if let Ok(Cow::Owned(converted)) = textfile::to_utf8(&bytes) { converted } else { bytes })
+    Ok(to_utf8(bytes))
+}
+
+/// Converts UTF-16, unless a block in ASCII was appended to it: the conversion would hide that block, which may be a CRL.
+fn to_utf8(bytes: Vec<u8>) -> Vec<u8> {
+    if let Ok(Cow::Owned(converted)) = textfile::to_utf8(&bytes)
+        && blocks::find(&bytes, blocks::BEGIN).is_none()
+    {
+        return converted;
+    }
+    bytes
 }
 
 /// Logs if this program or etcd skips a part of a file that is in use.
