@@ -119,8 +119,7 @@ impl Member {
         let is_bitnami =
             password.is_some() || member.variables.contains_key("ALLOW_NONE_AUTHENTICATION");
         let password = password.filter(|password| !password.is_empty());
-        let password =
-            password.map(|password| textfile::password::without_line_end(&password).to_owned());
+        let password = password.map(|password| textfile::password::trim(&password).to_owned());
         if password.as_ref().map_or(is_bitnami && !allows_none, String::is_empty) {
             bail!(
                 "ETCD_ROOT_PASSWORD is empty: set it, or ALLOW_NONE_AUTHENTICATION=yes for a member without authentication"
@@ -370,7 +369,7 @@ impl Member {
     }
 }
 
-/// Returns the value of a variable from the file that `NAME_FILE` names, without line ends after it.
+/// Returns the value of a variable from the file that `NAME_FILE` names, without a BOM and final line ends.
 pub(crate) fn read_value(name: &str, path: &Path) -> Result<String> {
     textfile::password::read(path)
         .with_context(|| format!("read the file of {name}_FILE, {}", path.display()))

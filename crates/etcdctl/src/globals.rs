@@ -189,19 +189,8 @@ impl Globals {
         let client =
             Client::connect([endpoint], options).await?.with_timeout(Some(self.command_timeout));
         let Some((name, password)) = &self.user else { return Ok(client) };
-        let with_password = |password: &str| {
-            let encoded = BASE64_STANDARD.encode(format!("{name}:{password}"));
-            client.clone().with_authorization(&format!("Basic {encoded}"))
-        };
-        let as_given = with_password(password)?;
-        // The caller's own request meets any other error again, and reports it.
-        if let Some(fallback) = textfile::password::fallback(password)
-            && let Err(error) = as_given.settings().await
-            && error.etcd() == Some(rpc::errors::Error::AuthFailed)
-        {
-            return with_password(fallback);
-        }
-        Ok(as_given)
+        let encoded = BASE64_STANDARD.encode(format!("{name}:{password}"));
+        client.with_authorization(&format!("Basic {encoded}"))
     }
 
     /// A client whose calls end with the command, see the module's documentation.

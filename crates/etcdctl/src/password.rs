@@ -14,13 +14,13 @@ pub(crate) fn login(
     if user.is_empty() {
         return Ok(None);
     }
-    if !password.is_empty() {
-        return Ok(Some((user, password)));
-    }
-    match user.split_once(':') {
-        Some((name, password)) => Ok(Some((name.to_owned(), password.to_owned()))),
-        None => Ok(Some((user, ask(prompt)?))),
-    }
+    let (name, password) = match user.split_once(':') {
+        _ if !password.is_empty() => (user.as_str(), password),
+        Some((name, password)) => (name, password.to_owned()),
+        None => (user.as_str(), ask(prompt)?),
+    };
+    warn_of_marks(name, &password);
+    Ok(Some((name.to_owned(), password)))
 }
 
 /// Asks for a password: on a terminal without echo, otherwise one line of standard input.
@@ -80,11 +80,11 @@ pub(crate) fn refuse_more_lines() -> Result<(), Failure> {
     }
 }
 
-/// Warns if an argument has given a new user a password with the marks of a file. As in etcd, they are a part of the password.
+/// Warns if a password from an argument or a variable has the marks of a file. As in etcd, they are a part of the password.
 pub(crate) fn warn_of_marks(name: &str, password: &str) {
     if textfile::password::trim(password) != password {
         terminal::error_line(&format!(
-            "Warning: the password of {name} includes a byte-order mark or a line end. Change it with `etcdctl user passwd`"
+            "Warning: the given password of {name} includes a byte-order mark or a line end, which counts as a part of it"
         ));
     }
 }

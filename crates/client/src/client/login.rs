@@ -90,7 +90,7 @@ impl Client {
         let login = &self.shared.login;
         let _turn = self.in_time(async { Ok(login.turn.lock().await) }).await?;
         if self.token_generation() == generation {
-            let result = self.try_password(name, password).await;
+            let result = self.request_token(AuthenticateRequest { name, password }).await;
             let mut last = login.last();
             match result {
                 Ok(token) => (last.token, last.refusal) = (token, None),
@@ -100,31 +100,6 @@ impl Client {
             last.generation += 1;
         }
         login.last().refusal.clone().map_or(Ok(()), Err)
-    }
-
-    /// Sends the password as given. If it is refused, and has a file's BOM or line end, sends it without those.
-    async fn try_password(
-        &self,
-        name: String,
-        password: String,
-    ) -> Result<Option<MetadataValue<Ascii>>> {
-        let request = |password: &str| AuthenticateRequest {
-            name: name.clone(),
-            password: password.to_owned(),
-        };
-        let Some(fallback) = textfile::password::fallback(&password) else {
-            return self.request_token(request(&password)).await;
-        };
-        match self.unobserved().request_token(request(&password)).await {
-            Ok(token) => Ok(token),
-            Err(error) if error.etcd() == Some(EtcdError::AuthFailed) => {
-                self.request_token(request(fallback)).await
-            }
-            Err(error) => {
-                self.observe(0, None, &error);
-                Err(error)
-            }
-        }
     }
 
     async fn request_token(

@@ -201,8 +201,10 @@ fn existing_data_is_found_in_the_named_directory_or_in_that_of_bitnami() {
 }
 
 #[test]
-fn password_is_taken_whole_except_for_a_line_end() {
-    for (given, expected) in [(" a b ", " a b "), ("secret\n", "secret"), ("a b\r\n", "a b")] {
+fn password_is_taken_whole_except_for_a_bom_and_a_line_end() {
+    for (given, expected) in
+        [(" a b ", " a b "), ("secret\n", "secret"), ("\u{feff}a b\r\n", "a b")]
+    {
         let member = member(&[], &[("ETCD_ROOT_PASSWORD", given)]).unwrap();
         assert_eq!(member.root_password.as_deref(), Some(expected));
     }

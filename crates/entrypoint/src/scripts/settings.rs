@@ -125,7 +125,7 @@ impl Settings {
         let mut command = Command::new("etcdctl");
         // Not as a flag, which other processes could read.
         if let Some(password) = self.get("ETCD_ROOT_PASSWORD") {
-            let password = textfile::password::without_line_end(password);
+            let password = textfile::password::trim(password);
             command.env("ETCDCTL_USER", "root").env("ETCDCTL_PASSWORD", password);
         }
         // The operator may have set these for interactive use. etcdctl refuses a variable beside its flag.

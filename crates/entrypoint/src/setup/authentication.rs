@@ -128,7 +128,6 @@ fn try_to_enable(url: &str, password: &str) -> Result<()> {
         Err(error) => return Err(error),
     }
     if !run(&["user", "list"])?.lines().any(|user| user == "root") {
-        let password = textfile::password::trim(password);
         check_password(password)?;
         // The prompts read whole lines; `--interactive=false` reads one word, and other processes could read an argument.
         let input = format!("{password}\n{password}\n");
@@ -152,7 +151,6 @@ impl std::fmt::Display for UnusablePassword {
 }
 
 fn check_password(password: &str) -> Result<()> {
-    ensure!(!password.is_empty(), UnusablePassword("has only a byte-order mark".to_owned()));
     ensure!(
         password.len() <= PASSWORD_BYTES_MAX,
         UnusablePassword(format!("is longer than {PASSWORD_BYTES_MAX} bytes"))
@@ -212,7 +210,7 @@ mod tests {
         for password in [" a \tb ", "-x:\"'\\$é", &"x".repeat(72)] {
             check_password(password).unwrap();
         }
-        for password in ["", "a\nb", "a\0b", &"é".repeat(37)] {
+        for password in ["a\nb", "a\0b", &"é".repeat(37)] {
             assert!(check_password(password).unwrap_err().is::<UnusablePassword>(), "{password:?}");
         }
     }

@@ -56,10 +56,13 @@ fn password_is_used_whole_or_refused_and_locks_no_user_out() {
     let refused = piped(&member, "--user=root:secret user passwd root --interactive=false", "\n");
     assert_eq!(refused, (false, "Error: empty password\n".to_owned()));
     for command in ["get k", "config show"] {
-        for login in ["root:secret", "root:\u{feff}secret\r", "marked:\u{feff}secret", "cut:two"] {
+        for login in ["root:secret", "cut:two"] {
             assert_quiet(&member, &format!("--user={login} {command}"), "");
         }
-        assert!(!piped(&member, &format!("--user=root:\u{feff}wrong {command}"), "").0);
+        assert_quiet(&member, &format!("--user=root {command}"), "\u{feff}secret\r\n");
+        let with_mark = |user: &str| format!("--user={user}:\u{feff}secret {command}");
+        assert_warns(&member, &with_mark("marked"), "", "byte-order mark");
+        assert_refused(&member, &with_mark("root"), "", "byte-order mark");
     }
     assert_quiet(&member, "--user=root user passwd cut --interactive=false", "one\nsecret\n");
     assert_quiet(&member, "--user=root user passwd cut", "two words\ntwo words\nsecret\n");
