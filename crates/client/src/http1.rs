@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dial::Proxies;
 use http_body_util::Full;
 use httpclient::{
-    BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, Proxy, ResponseBody, SendError,
+    BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, ResponseBody, SendError,
     Server, read_body,
 };
 use tls::Connector;
@@ -131,7 +131,7 @@ async fn connect(
     };
     let tls_name = connection.tls.map(|_| connection.server_name.unwrap_or(host));
     let dialler = Dialler {
-        proxy: Proxy::Environment(Proxies::from_environment()),
+        proxies: Some(Proxies::from_environment()),
         ..Dialler::new(connection.timeout, connection.tls.cloned())
     };
     dialler.dial(Server { address, tls_name }).await.map_err(dial_error)

@@ -48,7 +48,7 @@ pub enum Error {
     /// The URL of the HTTP proxy does not parse.
     #[error("invalid proxy address {address:?}: {why}")]
     Proxy {
-        /// As it was given.
+        /// Without its name and password.
         address: String,
         /// Why it does not parse.
         why: String,

@@ -48,7 +48,7 @@ pub enum DialError {
     /// The proxy cannot be used, cannot be reached, or did not open a tunnel. This says nothing about the target.
     #[error("proxyconnect {target} through the proxy of {variable}: {reason}")]
     Proxy {
-        /// The variable that names the proxy.
+        /// The variable or flag that names the proxy.
         variable: &'static str,
         /// `host:port` of the target.
         target: String,

@@ -41,7 +41,7 @@ mod timeouts;
 
 pub use connect::{DialError, connect, connect_from};
 pub use lookup::{LookupError, Service, names, resolve, services};
-pub use proxy::{Protocol, Proxies, Route, Target, basic_authorization, request_tunnel};
+pub use proxy::{Protocol, Proxies, Route, Target, basic_authorization};
 #[cfg(all(feature = "dns", target_os = "linux"))]
 pub use resolver::resolve_blocking;
 pub use timeouts::Timeouts;

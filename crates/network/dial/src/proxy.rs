@@ -1,4 +1,4 @@
-//! HTTP proxies from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
+//! HTTP proxies from `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, or from a flag.
 //!
 //! Each [`Target`] has one [`Route`]: through the proxy that `settings` selects, or direct if there is none. If the proxy fails, or its
 //! variable cannot be used, the connection fails with [`DialError::Proxy`]. No text of this module contains the proxy's credentials.
@@ -17,7 +17,7 @@ mod tests;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-pub use route::{Route, request_tunnel};
+pub use route::Route;
 use settings::Settings;
 pub use settings::basic_authorization;
 
@@ -46,12 +46,12 @@ pub struct Target {
 }
 
 impl Target {
-    /// Returns the error for a failure of this target's proxy.
-    fn proxy_error(&self, reason: String) -> DialError {
-        let variable = match self.protocol {
+    /// Returns the error for a failure of this target's proxy. `flag` has named the proxy, if no variable has.
+    fn proxy_error(&self, flag: Option<&'static str>, reason: String) -> DialError {
+        let variable = flag.unwrap_or(match self.protocol {
             Protocol::Http => "HTTP_PROXY",
             Protocol::Https | Protocol::Grpc => "HTTPS_PROXY",
-        };
+        });
         DialError::Proxy { variable, target: self.to_string(), reason }
     }
 }
@@ -87,14 +87,23 @@ impl Proxies {
         Self { settings: Arc::new(Settings::new(variable)) }
     }
 
+    /// Uses the proxy that a flag names for every target, even for this machine.
+    ///
+    /// # Errors
+    /// The URL cannot be used. The reason does not quote it.
+    pub fn from_flag(flag: &'static str, url: &str) -> Result<Self, &'static str> {
+        Ok(Self { settings: Arc::new(Settings::from_flag(flag, url)?) })
+    }
+
     /// Returns the route to a target.
     ///
     /// # Errors
     /// The target needs a proxy, and the value of its variable cannot be used.
     pub fn route(&self, target: Target) -> Result<Route, DialError> {
+        let flag = self.settings.flag;
         match self.settings.proxy_for(&target).transpose() {
-            Ok(proxy) => Ok(Route { target, proxy }),
-            Err(reason) => Err(target.proxy_error(reason.to_owned())),
+            Ok(proxy) => Ok(Route { target, proxy, flag }),
+            Err(reason) => Err(target.proxy_error(flag, reason.to_owned())),
         }
     }
 }

@@ -85,7 +85,6 @@ where
         mut self,
         mut request: Request<B>,
     ) -> Result<Response<ResponseBody>, SendError> {
-        // Otherwise the target stays as it is: a caller that has dialled a proxy itself sends a whole URL.
         if self.forwarding.has_proxy() {
             self.forwarding.prepare(&mut request)?;
         }

@@ -5,12 +5,12 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dial::{Protocol, Target, socket};
+use dial::{Protocol, Proxies, Target, socket};
 use tls::{Connector, Socket, Stream};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::{Forwarding, Proxy};
+use crate::Forwarding;
 
 /// The settings for new connections. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -23,8 +23,8 @@ pub struct Dialler {
     pub tls_timeout: Option<Duration>,
     /// The local address; the system chooses it if `None`.
     pub from: Option<IpAddr>,
-    /// The proxy for TCP connections.
-    pub proxy: Proxy,
+    /// The proxies for TCP connections. With `None`, connections are direct, whatever the environment says.
+    pub proxies: Option<Proxies>,
 }
 
 /// A server to connect to.
@@ -68,9 +68,6 @@ pub enum DialError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The proxy of [`Proxy::Tunnel`] did not open the tunnel.
-    #[error(transparent)]
-    Tunnel(io::Error),
     /// The TLS handshake failed.
     #[error(transparent)]
     Handshake(io::Error),
@@ -83,7 +80,7 @@ impl Dialler {
     /// Creates a dialler that connects directly.
     #[must_use]
     pub fn new(connect_timeout: Duration, tls: Option<Connector>) -> Self {
-        Self { connect_timeout, tls, tls_timeout: None, from: None, proxy: Proxy::None }
+        Self { connect_timeout, tls, tls_timeout: None, from: None, proxies: None }
     }
 
     /// Connects to a server.
@@ -91,17 +88,13 @@ impl Dialler {
     /// # Errors
     /// See [`DialError`].
     pub async fn dial(&self, server: Server<'_>) -> Result<Dialled, DialError> {
-        let stream = match (server.address, &self.proxy) {
+        let stream = match (server.address, &self.proxies) {
             (Address::Unix(path), _) => self.open_unix(path, server).await?,
-            (Address::Tcp(host, port), Proxy::None) => {
+            (Address::Tcp(host, port), None) => {
                 let connecting = dial::connect_from(self.from, host, port, self.connect_timeout);
                 self.open_tcp(connecting, server).await?
             }
-            (Address::Tcp(host, port), Proxy::Tunnel(tunnel)) => {
-                let connecting = tunnel.open(self, server.target(host, port));
-                self.open_tcp(connecting, server).await?
-            }
-            (Address::Tcp(host, port), Proxy::Environment(proxies)) => {
+            (Address::Tcp(host, port), Some(proxies)) => {
                 let route = proxies.route(server.target(host, port))?;
                 let connecting = route.connect(self.from, self.connect_timeout);
                 let stream = self.open_tcp(connecting, server).await?;
@@ -111,12 +104,12 @@ impl Dialler {
         Ok(Dialled { stream, forwarding: Forwarding::default() })
     }
 
-    async fn open_tcp<E: Into<DialError>>(
+    async fn open_tcp(
         &self,
-        connecting: impl Future<Output = Result<TcpStream, E>>,
+        connecting: impl Future<Output = Result<TcpStream, dial::DialError>>,
         server: Server<'_>,
     ) -> Result<Stream, DialError> {
-        let stream = connecting.await.map_err(E::into)?;
+        let stream = connecting.await?;
         socket::set_up(&stream);
         self.secure(stream.into(), server).await
     }

@@ -24,4 +24,4 @@ pub use connection::{
     BodyError, Connection, HeaderCase, ResponseBody, SendError, TrySendError, read_body,
 };
 pub use dialler::{Address, DialError, Dialled, Dialler, Server};
-pub use proxy::{Forwarding, Proxy, Tunnel};
+pub use proxy::Forwarding;

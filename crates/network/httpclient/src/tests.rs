@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dial::Proxies;
-use http::{HeaderValue, Request};
+use http::Request;
 use http_body_util::{BodyExt as _, Full};
 use tls::{Acceptor, Connector, Settings};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -126,7 +126,7 @@ async fn proxy_of_the_environment_gets_the_whole_url_and_its_login() {
     let (proxy, port) = listen().await;
     let url = format!("http://me:s%3Acret@127.0.0.1:{port}");
     let proxies = Proxies::from_variables(|name| (name == "HTTP_PROXY").then(|| url.clone()));
-    let dialler = Dialler { proxy: Proxy::Environment(proxies), ..Dialler::new(TIMEOUT, None) };
+    let dialler = Dialler { proxies: Some(proxies), ..Dialler::new(TIMEOUT, None) };
     // Loopback addresses have no proxy, but 0.0.0.0 has.
     let port = testenv::reserve_address().unwrap().port();
     let server = Server { address: Address::Tcp("0.0.0.0", port), tls_name: None };
@@ -138,9 +138,9 @@ async fn proxy_of_the_environment_gets_the_whole_url_and_its_login() {
     assert!(head.contains("Proxy-Authorization: Basic bWU6czpjcmV0\r\n"), "{head}");
 }
 
-fn tunnel_at(port: u16) -> Proxy {
-    let authorization = Some(HeaderValue::from_static("Basic bWU6"));
-    Proxy::Tunnel(Tunnel { host: "127.0.0.1".to_owned(), port, authorization })
+fn tunnel_at(port: u16, tls: Option<Connector>) -> Dialler {
+    let proxies = Proxies::from_flag("--proxy", &format!("me@127.0.0.1:{port}")).unwrap();
+    Dialler { proxies: Some(proxies), ..Dialler::new(TIMEOUT, tls) }
 }
 
 #[tokio::test]
@@ -152,7 +152,7 @@ async fn tunnel_carries_tls_that_is_verified_with_a_ca_file() {
         Acceptor::new(&Settings { pair: Some(pair), ..Settings::default() }, &[]).unwrap();
     let (proxy, port) = listen().await;
     let connector = Connector::new(&trusting, &[]).unwrap();
-    let dialler = Dialler { proxy: tunnel_at(port), ..Dialler::new(TIMEOUT, Some(connector)) };
+    let dialler = tunnel_at(port, Some(connector));
     let serving = async {
         let mut accepted = proxy.accept().await.unwrap().0;
         let connect = respond(&mut accepted, "HTTP/1.1 200 OK\r\n\r\n").await;
@@ -170,18 +170,15 @@ async fn tunnel_carries_tls_that_is_verified_with_a_ca_file() {
 }
 
 #[tokio::test]
-async fn tunnel_fails_with_the_reason_of_the_proxy() {
-    let endless = "a".repeat(9000);
-    for (response, expected) in [
-        ("HTTP/1.1 403 Not Here\r\n\r\n", "Not Here"),
-        (endless.as_str(), "the proxy's response to CONNECT is too long"),
-    ] {
-        let (proxy, port) = listen().await;
-        let dialler = Dialler { proxy: tunnel_at(port), ..Dialler::new(TIMEOUT, None) };
-        let serving = async { respond(&mut proxy.accept().await.unwrap().0, response).await };
-        let (dialled, _) = tokio::join!(dialler.dial(plain(port)), serving);
-        assert_eq!(dialled.unwrap_err().to_string(), expected);
-    }
+async fn proxy_of_a_flag_is_used_for_loopback_and_named_in_errors() {
+    let (proxy, port) = listen().await;
+    let dialler = tunnel_at(port, None);
+    let refusal = "HTTP/1.1 403 Not Here\r\n\r\n";
+    let serving = async { respond(&mut proxy.accept().await.unwrap().0, refusal).await };
+    let server = Server { tls_name: Some("store"), ..plain(port) };
+    let (dialled, _) = tokio::join!(dialler.dial(server), serving);
+    let error = dialled.unwrap_err().to_string();
+    assert!(error.ends_with("the proxy of --proxy: CONNECT: status 403"), "{error}");
 }
 
 #[tokio::test]

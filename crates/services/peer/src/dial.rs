@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use dial::Proxies;
-use httpclient::{Address, Dialled, HeaderCase, Proxy, Server};
+use httpclient::{Address, Dialled, HeaderCase, Server};
 use tls::Connector;
 
 use super::{Timeouts, Url, UrlError};
@@ -35,9 +35,6 @@ pub enum DialError {
         /// The underlying error.
         source: io::Error,
     },
-    /// The connection through a proxy failed or timed out.
-    #[error(transparent)]
-    Tunnel(httpclient::DialError),
     /// The TLS handshake failed.
     #[error("dial tcp {address}: TLS handshake: {source}")]
     Handshake {
@@ -73,7 +70,6 @@ impl DialError {
             Cause::NoConnector => Self::NotSecured { address: address_of(url) },
             Cause::Tcp(error) => Self::Tcp(error),
             Cause::Unix { path, source } => Self::Unix { path: path.display().to_string(), source },
-            Cause::Tunnel(_) => Self::Tunnel(error),
         }
     }
 }
@@ -128,7 +124,7 @@ impl Dialler {
             tls: self.tls.clone(),
             tls_timeout: Some(self.timeouts.read),
             from: self.from,
-            proxy: Proxy::Environment(self.proxies.clone()),
+            proxies: Some(self.proxies.clone()),
         };
         let address = url.socket_path().map_or(Address::Tcp(url.host(), url.port()), Address::Unix);
         let server = Server { address, tls_name: url.is_secure().then(|| url.tls_name()) };

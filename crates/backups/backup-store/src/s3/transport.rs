@@ -15,7 +15,7 @@ use dial::Proxies;
 use http::header::{CONTENT_LENGTH, HOST, RANGE, USER_AGENT};
 use http::{HeaderValue, Method, Response, Uri};
 use http_body_util::BodyExt as _;
-use httpclient::{Address, Connection, Dialler, HeaderCase, Proxy, Server};
+use httpclient::{Address, Connection, Dialler, HeaderCase, Server};
 use locks::Mutex;
 use object_store::ClientOptions;
 use object_store::client::{
@@ -149,7 +149,7 @@ impl Transport {
         // Plain requests never use a proxy: it would see the credentials of metadata services.
         if is_secure {
             dialler.tls = Some(self.tls.clone().map_err(|e| failure(HttpErrorKind::Unknown, e))?);
-            dialler.proxy = Proxy::Environment(self.proxies.clone());
+            dialler.proxies = Some(self.proxies.clone());
         }
         let server =
             Server { address: Address::Tcp(host, port), tls_name: is_secure.then_some(host) };

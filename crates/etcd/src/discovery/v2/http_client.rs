@@ -1,11 +1,5 @@
 //! The HTTP requests of v2 discovery. Each has its own connection, since there are only a few.
 //!
-//! ```text
-//! request ──► connection to the host ──────────────────────► TLS, if https ──► answer, read as a whole
-//!        └──► connection to the proxy ─┬─ http:  the whole URL in the request ──►
-//!                                      └─ https: CONNECT, then TLS through the tunnel ──►
-//! ```
-//!
 //! Follows a few redirects. Answers are limited in length. Only connecting has a time limit here; the caller limits the whole
 //! request.
 //!
@@ -14,11 +8,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
+use dial::Proxies;
+use http::{HeaderMap, Method, Request, StatusCode, header};
 use http_body_util::Full;
 use httpclient::{
-    Address, BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, Proxy, Server, Tunnel,
-    read_body,
+    Address, BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, Server, read_body,
 };
 use tls::{Connector, Settings};
 
@@ -26,7 +20,7 @@ use super::url::HttpUrl;
 
 /// Largest answer that is read: a directory of registrations.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
-/// Time limit of connecting. Opening a tunnel afterwards has the same limit.
+/// Time limit of connecting, including the tunnel of a proxy.
 const DIAL_LIMIT: Duration = Duration::from_secs(30);
 /// Redirects that are followed.
 const REDIRECTS_MAX: usize = 10;
@@ -38,6 +32,24 @@ pub(super) struct HttpRequest {
     pub(super) url: HttpUrl,
     /// The body: an encoded form.
     pub(super) form: Option<String>,
+}
+
+impl HttpRequest {
+    fn build(&self) -> Result<Request<Full<Bytes>>, HttpError> {
+        let Self { method, url, form } = self;
+        let mut request = Request::builder()
+            .method(method.clone())
+            .uri(url.target())
+            .header(header::HOST, url.authority());
+        if let Some(login) = url.basic() {
+            request = request.header(header::AUTHORIZATION, login);
+        }
+        if form.is_some() {
+            request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+        }
+        let body = Full::new(Bytes::from(form.clone().unwrap_or_default()));
+        request.body(body).map_err(|error| broken(&error))
+    }
 }
 
 /// An answer with its whole body.
@@ -69,16 +81,16 @@ fn broken(error: &dyn std::error::Error) -> HttpError {
 
 /// The HTTP client, with the proxy that it uses, if any.
 pub(super) struct HttpClient {
-    proxy: Option<HttpUrl>,
     /// Trusts the system's CA certificates.
-    connector: Connector,
+    dialler: Dialler,
 }
 
 impl HttpClient {
     /// # Errors
     /// The system's CA certificates cannot be read.
-    pub(super) fn new(proxy: Option<HttpUrl>) -> Result<Self, tls::Error> {
-        Ok(Self { proxy, connector: Connector::new(&Settings::default(), &[])? })
+    pub(super) fn new(proxies: Option<Proxies>) -> Result<Self, tls::Error> {
+        let connector = Connector::new(&Settings::default(), &[])?;
+        Ok(Self { dialler: Dialler { proxies, ..Dialler::new(DIAL_LIMIT, Some(connector)) } })
     }
 
     /// Sends a request and follows redirects.
@@ -102,7 +114,7 @@ impl HttpClient {
     }
 
     async fn exchange(&self, http_request: &HttpRequest) -> Result<HttpResponse, HttpError> {
-        let request = self.request(http_request)?;
+        let request = http_request.build()?;
         let dialled = self.connect(&http_request.url).await?;
         let connection =
             Connection::start(dialled, HeaderCase::Lower).await.map_err(|error| broken(&error))?;
@@ -115,68 +127,16 @@ impl HttpClient {
         Ok(HttpResponse { status: head.status, headers: head.headers, body })
     }
 
-    fn request(&self, http_request: &HttpRequest) -> Result<Request<Full<Bytes>>, HttpError> {
-        let HttpRequest { method, url, form } = http_request;
-        let mut request =
-            Request::builder().method(method.clone()).header(header::HOST, url.authority());
-        if let Some(login) = url.basic() {
-            request = request.header(header::AUTHORIZATION, secret(&login)?);
-        }
-        request = match &self.proxy {
-            Some(proxy) if !url.is_secure => {
-                if let Some(login) = proxy.basic() {
-                    request = request.header(header::PROXY_AUTHORIZATION, secret(&login)?);
-                }
-                request.uri(url.to_string())
-            }
-            _ => request.uri(url.target()),
-        };
-        if form.is_some() {
-            request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-        }
-        let body = Full::new(Bytes::from(form.clone().unwrap_or_default()));
-        request.body(body).map_err(|error| broken(&error))
-    }
-
     /// Opens the connection for requests to that URL.
     async fn connect(&self, url: &HttpUrl) -> Result<Dialled, HttpError> {
-        let (url, proxy) = match &self.proxy {
-            None => (url, Proxy::None),
-            Some(proxy) if !url.is_secure => (proxy, Proxy::None),
-            Some(proxy) if proxy.is_secure => {
-                return Err(HttpError::Broken(format!(
-                    "the proxy {} uses TLS: HTTPS requests through an HTTPS proxy are not supported",
-                    proxy.origin()
-                )));
-            }
-            Some(proxy) => {
-                let authorization = proxy.basic().as_deref().map(secret).transpose()?;
-                (
-                    url,
-                    Proxy::Tunnel(Tunnel {
-                        host: proxy.host.clone(),
-                        port: proxy.port,
-                        authorization,
-                    }),
-                )
-            }
-        };
-        let dialler = Dialler { proxy, ..Dialler::new(DIAL_LIMIT, Some(self.connector.clone())) };
         let tls_name = url.is_secure.then_some(url.host.as_str());
         let server = Server { address: Address::Tcp(&url.host, url.port), tls_name };
-        dialler.dial(server).await.map_err(|failed| match failed {
+        self.dialler.dial(server).await.map_err(|failed| match failed {
             // This text includes its cause already.
             DialError::Tcp(error) => HttpError::Broken(error.to_string()),
-            error @ (DialError::Unix { .. }
-            | DialError::Tunnel(_)
-            | DialError::Handshake(_)
-            | DialError::NoConnector) => broken(&error),
+            error @ (DialError::Unix { .. } | DialError::Handshake(_) | DialError::NoConnector) => {
+                broken(&error)
+            }
         })
     }
-}
-
-fn secret(login: &str) -> Result<HeaderValue, HttpError> {
-    let mut value = HeaderValue::from_str(login).map_err(|error| broken(&error))?;
-    value.set_sensitive(true);
-    Ok(value)
 }

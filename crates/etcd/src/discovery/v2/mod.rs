@@ -25,6 +25,7 @@ mod url;
 
 use std::time::Duration;
 
+use dial::Proxies;
 use server::Config;
 use server::config::Url;
 use tokio::time::sleep;
@@ -62,16 +63,16 @@ pub(super) async fn members(service: &V2Discovery) -> Result<Vec<(String, Vec<Ur
 }
 
 /// Parses the URL of a proxy. The scheme may be missing and is then `http`.
-fn proxy(text: &str) -> Result<Option<HttpUrl>, Error> {
+fn proxy(text: &str) -> Result<Option<Proxies>, Error> {
     if text.is_empty() {
         return Ok(None);
     }
-    let has_scheme = text.starts_with("http://") || text.starts_with("https://");
-    let whole = if has_scheme { text.to_owned() } else { format!("http://{text}") };
-    let url = HttpUrl::parse(&whole)
-        .map_err(|why| Error::Proxy { address: crate::log::without_passwords(&whole), why })?;
-    tracing::info!(proxy_url = url.origin(), "running proxy with discovery");
-    Ok(Some(url))
+    // A password ends at the last `@`.
+    let address = text.rsplit('@').next().unwrap_or_default();
+    let proxies = Proxies::from_flag("--discovery-proxy", text)
+        .map_err(|why| Error::Proxy { address: address.to_owned(), why: why.to_owned() })?;
+    tracing::info!(proxy_url = address, "running proxy with discovery");
+    Ok(Some(proxies))
 }
 
 struct Session {

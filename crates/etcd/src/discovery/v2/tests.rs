@@ -275,7 +275,7 @@ async fn discovery_proxy_gets_the_whole_url_or_opens_a_tunnel() {
         HttpClient::new(super::proxy(&format!("http://{}", proxy.address)).unwrap()).unwrap();
     let url = HttpUrl::parse("https://service.invalid/t").unwrap();
     let error = Keys::new(http_client, url, Limits::default()).get("/t").await.unwrap_err();
-    assert_eq!(error.to_string(), "Proxy Authentication Required");
+    assert!(error.to_string().ends_with("--discovery-proxy: CONNECT: status 407"), "{error}");
 }
 
 #[test]

@@ -1,6 +1,4 @@
-//! URLs of the discovery service and of the HTTP proxy, and their parts as requests contain them.
-
-use std::fmt;
+//! URLs of the discovery service, and their parts as requests contain them.
 
 use address::percent;
 
@@ -109,13 +107,6 @@ impl HttpUrl {
     }
 }
 
-impl fmt::Display for HttpUrl {
-    /// Writes the URL without name and password.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.origin(), self.target())
-    }
-}
-
 /// Encodes a field of a form for the body of a request.
 pub(super) fn form(name: &str, value: &str) -> String {
     format!("{name}={}", percent::encode_query(value.as_bytes()))
@@ -135,7 +126,6 @@ mod tests {
         assert_eq!(url.with("/x", "a=b").target(), "/x?q=1&a=b");
         // `me:s:cret`
         assert_eq!(url.basic().as_deref(), Some("Basic bWU6czpjcmV0"));
-        assert!(!url.to_string().contains("cret"));
         let url = HttpUrl::parse("https://host").unwrap();
         assert_eq!((url.port, url.path_below(&[]), url.basic()), (443, "/".to_owned(), None));
         assert_eq!(HttpUrl::parse("http://[::1]/t").unwrap().port, 80);

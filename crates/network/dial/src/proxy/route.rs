@@ -24,6 +24,7 @@ const HEAD_END: &[u8] = b"\r\n\r\n";
 pub struct Route {
     pub(super) target: Target,
     pub(super) proxy: Option<Arc<Proxy>>,
+    pub(super) flag: Option<&'static str>,
 }
 
 impl Route {
@@ -58,7 +59,7 @@ impl Route {
         let Some(proxy) = &self.proxy else {
             return connect_from(from, &self.target.host, self.target.port, limit).await;
         };
-        let failed = |reason: String| self.target.proxy_error(reason);
+        let failed = |reason: String| self.target.proxy_error(self.flag, reason);
         let deadline = Instant::now() + limit;
         let connected = connect_from(from, &proxy.host, proxy.port, limit).await;
         let mut stream = connected.map_err(|error| failed(error.to_string()))?;
@@ -71,25 +72,9 @@ impl Route {
     }
 }
 
+/// Sends `CONNECT` to a proxy, and reads the head of its response. The bytes after the head stay in the stream.
 async fn open_tunnel(stream: &mut TcpStream, proxy: &Proxy, target: &Target) -> io::Result<()> {
     let authorization = proxy.authorization.as_deref();
-    let head = request_tunnel(stream, target, authorization, RESPONSE_BYTES_MAX).await?;
-    match status_of(&head)? {
-        200..300 => Ok(()),
-        status => Err(io::Error::other(format!("status {status}"))),
-    }
-}
-
-/// Sends `CONNECT` to a proxy, and returns the head of its response. The bytes after the head stay in the stream.
-///
-/// # Errors
-/// The connection fails, or the head is longer than `bytes_max` ([`io::ErrorKind::InvalidData`]).
-pub async fn request_tunnel(
-    stream: &mut TcpStream,
-    target: &Target,
-    authorization: Option<&str>,
-    bytes_max: usize,
-) -> io::Result<Vec<u8>> {
     let login =
         authorization.map(|value| format!("Proxy-Authorization: {value}\r\n")).unwrap_or_default();
     let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{login}\r\n");
@@ -97,12 +82,15 @@ pub async fn request_tunnel(
     // Byte by byte, since the following bytes belong to the tunnel.
     let mut head = Vec::new();
     while !head.ends_with(HEAD_END) {
-        if head.len() == bytes_max {
+        if head.len() == RESPONSE_BYTES_MAX {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the response is too long"));
         }
         head.push(stream.read_u8().await?);
     }
-    Ok(head)
+    match status_of(&head)? {
+        200..300 => Ok(()),
+        status => Err(io::Error::other(format!("status {status}"))),
+    }
 }
 
 /// Returns only the status code of a response: the proxy's text may repeat the credentials.

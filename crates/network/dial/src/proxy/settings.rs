@@ -20,6 +20,8 @@ pub(super) struct Settings {
     http: Option<Parsed>,
     https: Option<Parsed>,
     exceptions: Vec<Exception>,
+    /// The flag that names the proxy, if the variables do not.
+    pub(super) flag: Option<&'static str>,
 }
 
 impl Settings {
@@ -33,7 +35,13 @@ impl Settings {
         });
         let https = either("HTTPS_PROXY").map(|url| Proxy::parse(&url));
         let list = either("NO_PROXY").unwrap_or_default().to_ascii_lowercase();
-        Self { http, https, exceptions: list.split(',').filter_map(Exception::parse).collect() }
+        let exceptions = list.split(',').filter_map(Exception::parse).collect();
+        Self { http, https, exceptions, flag: None }
+    }
+
+    pub(super) fn from_flag(flag: &'static str, url: &str) -> Result<Self, &'static str> {
+        let proxy = Some(Ok(Proxy::parse(url)?));
+        Ok(Self { http: proxy.clone(), https: proxy, exceptions: Vec::new(), flag: Some(flag) })
     }
 
     /// Returns the proxy of a target; `None` if it is reached directly.
@@ -50,7 +58,7 @@ impl Settings {
             host.is_empty() || host == "localhost" || address.is_some_and(|ip| ip.is_loopback());
         let is_excepted =
             self.exceptions.iter().any(|exception| exception.matches(&host, address, target.port));
-        if is_local || is_excepted {
+        if (is_local && self.flag.is_none()) || is_excepted {
             return None;
         }
         // Such a host would break the request line.
@@ -86,7 +94,7 @@ impl Proxy {
         // The credentials go first, so that a slash in a password cannot turn a part of them into the host.
         let (login, rest) = rest.rsplit_once('@').map_or((None, rest), |(l, r)| (Some(l), r));
         let (host, port) = split_port(rest.split('/').next().unwrap_or_default())
-            .filter(|(host, _)| !host.is_empty())
+            .filter(|(host, _)| !host.is_empty() && !host.contains(' '))
             .ok_or("the value is not a valid URL")?;
         let authorization = login.map(basic_authorization);
         Ok(Arc::new(Self { host: host.to_owned(), port: port.unwrap_or(80), authorization }))
