@@ -11,9 +11,7 @@ use bytes::Bytes;
 use dial::Proxies;
 use http::{HeaderMap, Method, Request, StatusCode, header};
 use http_body_util::Full;
-use httpclient::{
-    Address, BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, Server, read_body,
-};
+use httpclient::{BodyError, Connection, DialError, Dialled, Dialler, HeaderCase, read_body};
 use tls::{Connector, Settings};
 
 use super::url::HttpUrl;
@@ -129,9 +127,7 @@ impl HttpClient {
 
     /// Opens the connection for requests to that URL.
     async fn connect(&self, url: &HttpUrl) -> Result<Dialled, HttpError> {
-        let tls_name = url.is_secure.then_some(url.host.as_str());
-        let server = Server { address: Address::Tcp(&url.host, url.port), tls_name };
-        self.dialler.dial(server).await.map_err(|failed| match failed {
+        self.dialler.dial(url.server()).await.map_err(|failed| match failed {
             // This text includes its cause already.
             DialError::Tcp(error) => HttpError::Broken(error.to_string()),
             error @ (DialError::Unix { .. } | DialError::Handshake(_) | DialError::NoConnector) => {

@@ -1,23 +1,12 @@
 //! URLs of the discovery service, and their parts as requests contain them.
 
 use address::percent;
+use httpclient::{Address, Server};
+use url::{ParseError, Position, Url};
 
 /// A parsed `http` or `https` URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct HttpUrl {
-    pub(super) is_secure: bool,
-    /// A name or an address; IPv6 without brackets.
-    pub(super) host: String,
-    pub(super) port: u16,
-    /// Begins with a slash.
-    path: String,
-    /// The part after the question mark; may be empty.
-    query: String,
-    /// `host` or `host:port`, as it was written.
-    authority: String,
-    /// Name and password, as they were written.
-    login: Option<String>,
-}
+pub(super) struct HttpUrl(Url);
 
 impl HttpUrl {
     /// Parses an absolute URL.
@@ -25,85 +14,60 @@ impl HttpUrl {
     /// # Errors
     /// The text says what is wrong.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let shown = crate::log::without_passwords(text);
-        let uri: http::Uri =
-            text.parse().map_err(|error: http::uri::InvalidUri| format!("{shown:?}: {error}"))?;
-        let is_secure = match uri.scheme_str() {
-            Some("http") => false,
-            Some("https") => true,
-            other => {
-                return Err(format!("unsupported protocol scheme {:?}", other.unwrap_or_default()));
-            }
-        };
-        let Some(authority) = uri.authority().filter(|authority| !authority.host().is_empty())
-        else {
-            return Err(format!("{shown:?} has no host"));
-        };
-        let (login, place) = match authority.as_str().rsplit_once('@') {
-            Some((login, place)) => (Some(login.to_owned()), place),
-            None => (None, authority.as_str()),
-        };
-        let port = match place.rsplit_once(':') {
-            Some((_, port)) if !port.is_empty() && !port.ends_with(']') => {
-                port.parse().map_err(|_| format!("invalid port {port:?} in {shown:?}"))?
-            }
-            _ => {
-                if is_secure {
-                    443
-                } else {
-                    80
-                }
-            }
-        };
-        Ok(Self {
-            is_secure,
-            host: authority.host().trim_start_matches('[').trim_end_matches(']').to_owned(),
-            port,
-            path: uri.path().to_owned(),
-            query: uri.query().unwrap_or_default().to_owned(),
-            authority: place.to_owned(),
-            login,
-        })
+        let unsupported = |scheme: &str| format!("unsupported protocol scheme {scheme:?}");
+        match Url::parse(text) {
+            Ok(url) if matches!(url.scheme(), "http" | "https") => Ok(Self(url)),
+            Ok(url) => Err(unsupported(url.scheme())),
+            Err(ParseError::RelativeUrlWithoutBase) => Err(unsupported("")),
+            Err(error) => Err(format!("{:?}: {error}", crate::log::without_passwords(text))),
+        }
+    }
+
+    /// Returns the server to connect to.
+    pub(super) fn server(&self) -> Server<'_> {
+        // An `http` or `https` URL always has a host and a known port.
+        let host = self.0.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let port = self.0.port_or_known_default().unwrap_or_default();
+        let tls_name = (self.0.scheme() == "https").then_some(host);
+        Server { address: Address::Tcp(host, port), tls_name }
     }
 
     /// Returns a URL of the same server with another path, and with `query` added to the query.
     pub(super) fn with(&self, path: &str, query: &str) -> Self {
-        let query = match self.query.is_empty() {
-            true => query.to_owned(),
-            false => format!("{}&{query}", self.query),
-        };
-        Self { path: path.to_owned(), query, ..self.clone() }
+        let parts = [self.0.query().unwrap_or_default(), query];
+        let query = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty())).join("&");
+        let mut url = self.0.clone();
+        url.set_path(path);
+        url.set_query((!query.is_empty()).then_some(query.as_str()));
+        Self(url)
     }
 
     /// Returns the path with more parts appended; empty parts are left out.
     pub(super) fn path_below(&self, parts: &[&str]) -> String {
-        let parts = self.path.split('/').chain(parts.iter().copied());
+        let parts = self.0.path().split('/').chain(parts.iter().copied());
         let parts: Vec<&str> = parts.filter(|part| !part.is_empty()).collect();
         format!("/{}", parts.join("/"))
     }
 
     /// Path and query, as in a request that is sent directly to the server.
-    pub(super) fn target(&self) -> String {
-        match self.query.is_empty() {
-            true => self.path.clone(),
-            false => format!("{}?{}", self.path, self.query),
-        }
+    pub(super) fn target(&self) -> &str {
+        &self.0[Position::BeforePath..Position::AfterQuery]
     }
 
     /// The `Host` header.
     pub(super) fn authority(&self) -> &str {
-        &self.authority
+        &self.0[Position::BeforeHost..Position::AfterPort]
     }
 
     /// Scheme, host and port, for logs. Never holds a password.
     pub(super) fn origin(&self) -> String {
-        let scheme = if self.is_secure { "https" } else { "http" };
-        format!("{scheme}://{}", self.authority)
+        self.0.origin().ascii_serialization()
     }
 
     /// Name and password as the value of a header, if the URL has them.
     pub(super) fn basic(&self) -> Option<String> {
-        self.login.as_deref().map(dial::basic_authorization)
+        let login = format!("{}:{}", self.0.username(), self.0.password().unwrap_or_default());
+        (login != ":").then(|| dial::basic_authorization(&login))
     }
 }
 
@@ -119,7 +83,10 @@ mod tests {
     #[test]
     fn url_is_split_into_its_parts() {
         let url = HttpUrl::parse("http://me:s%3Acret@[::1]:4001/v2/keys//t/?q=1").unwrap();
-        assert_eq!((url.host.as_str(), url.port, url.is_secure), ("::1", 4001, false));
+        assert!(matches!(
+            url.server(),
+            Server { address: Address::Tcp("::1", 4001), tls_name: None }
+        ));
         assert_eq!(url.authority(), "[::1]:4001");
         assert_eq!(url.origin(), "http://[::1]:4001");
         assert_eq!(url.path_below(&["_config", "size"]), "/v2/keys/t/_config/size");
@@ -127,8 +94,14 @@ mod tests {
         // `me:s:cret`
         assert_eq!(url.basic().as_deref(), Some("Basic bWU6czpjcmV0"));
         let url = HttpUrl::parse("https://host").unwrap();
-        assert_eq!((url.port, url.path_below(&[]), url.basic()), (443, "/".to_owned(), None));
-        assert_eq!(HttpUrl::parse("http://[::1]/t").unwrap().port, 80);
+        assert_eq!((url.path_below(&[]), url.basic()), ("/".to_owned(), None));
+        assert!(matches!(
+            url.server(),
+            Server { address: Address::Tcp("host", 443), tls_name: Some("host") }
+        ));
+        assert_eq!(url.with("/x", "").target(), "/x");
+        let url = HttpUrl::parse("http://me@h/t").unwrap();
+        assert_eq!((url.authority(), url.basic().as_deref()), ("h", Some("Basic bWU6")));
     }
 
     #[test]
@@ -139,7 +112,7 @@ mod tests {
             ("ftp://h/t", "unsupported protocol scheme \"ftp\""),
             ("http://h:99999/t", "invalid port"),
             ("http://", "empty"),
-            ("", "empty"),
+            ("", "unsupported protocol scheme"),
         ] {
             let why = HttpUrl::parse(text).unwrap_err();
             assert!(why.contains(want), "{text:?}: {why}");
