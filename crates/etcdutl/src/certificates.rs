@@ -334,6 +334,7 @@ fn renew_files(files: &[String], flags: &Flags, days: Option<u32>) -> Outcome {
 fn list(folder: &str, is_json: bool) -> Outcome {
     let pki = Pki::open(Path::new(folder)).map_err(Failure::error)?;
     exposure::warn(Path::new(folder));
+    exposure::warn_of_encrypted_members(Path::new(folder));
     let (mut table, mut documents) = (Vec::new(), Vec::new());
     for pki::Row { file, certificate, status } in pki.list().map_err(Failure::error)? {
         let (expires, hosts) = (format_time(certificate.validity.not_after), certificate.hosts());

@@ -31,6 +31,21 @@ pub(crate) fn warn(path: &Path) {
     }
 }
 
+/// Prints a warning for each file of a member in a pki folder that is encrypted. The playbooks refuse to go on after this warning.
+pub(crate) fn warn_of_encrypted_members(pki: &Path) {
+    let entries = |folder: PathBuf| {
+        fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
+    for file in entries(pki.join("members")).flat_map(entries) {
+        if file.extension().is_some_and(|kind| kind == "pem" || kind == "crl" || kind == "env")
+            && let Ok(bytes) = textfile::read_bytes(&file, textfile::BYTES_MAX)
+            && let Err(cause) = textfile::check_not_encrypted(&bytes)
+        {
+            print_error(&format!("Warning: {}: {cause}\n", file.display()));
+        }
+    }
+}
+
 /// Protects a new key. The key exists by now, so the command still succeeds if this fails.
 pub(crate) fn protect(place: &Place, path: &Path, keys: &[PathBuf]) {
     if let Err(error) = place.protect(path, keys) {

@@ -155,7 +155,7 @@ class Secrets(Cluster):
         self.run_commands()
         for name in ["pki/ca/state.json", "pki/members/m2/peer-key.pem"]:
             plain = (self.directory / name).read_text()
-            for content, tool in [("\0GITCRYPT\0", "git-crypt"), ("$ANSIBLE_VAULT;1.1", "Ansible"), ('{"a": "ENC[AES256_GCM,', "SOPS")]:
+            for content, tool in [("\0GITCRYPT\0", "git-crypt"), ("age-encryption.org/v1\n", "age"), ('{"a": "ENC[AES256_GCM,', "SOPS")]:
                 self.put(name, content)
                 with self.refusing(f"encrypted with {tool}"):
                     self.secrets().check()

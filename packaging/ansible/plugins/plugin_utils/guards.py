@@ -6,9 +6,9 @@ import os
 
 import yaml
 
-from ..module_utils.machine import DIGEST, RUNTIME, Refusal
+from ..module_utils.machine import DIGEST, RUNTIME, Refusal, read
 from . import elsewhere, outdated, ownership
-from .secrets import read_plain, split_certificates
+from .secrets import split_certificates
 from .settings import DATA_DIR, RESERVED, Settings
 from .survey import Machine, Survey
 
@@ -68,7 +68,7 @@ def check_pki(survey: Survey, machine: Machine) -> None:
             "retcd_secrets_dir, or see docs/tasks/lost-admin-machine.md."
         )
     trusted = split_certificates(machine.info["client_ca"])
-    known = "".join(read_plain(path).decode(errors="replace") for path in pki.glob("ca/client-ca-*[0-9].pem"))
+    known = "".join(read(path).decode(errors="replace") for path in pki.glob("ca/client-ca-*[0-9].pem"))
     if trusted and not any(certificate in known for certificate in trusted):
         raise Refusal(f"{machine.host.host} trusts none of the CAs in {pki}. That folder is outdated, or belongs to another cluster.")
 

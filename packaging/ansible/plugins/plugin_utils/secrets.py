@@ -15,9 +15,6 @@ from .inventory import Host
 
 Command = list[str]
 
-# A file that has one of these is encrypted with that tool.
-ENCRYPTED = {b"\0GITCRYPT\0": "git-crypt", b"$ANSIBLE_VAULT;": "Ansible Vault", b'"ENC[AES256_GCM,': "SOPS"}
-
 
 class Secrets:
     def __init__(self, options: Result) -> None:
@@ -28,10 +25,14 @@ class Secrets:
         # It exists from before the CAs until the first backup. Without it, `pki` belongs to a cluster that has had data.
         self.setup_marker = directory / "retcd-setup-unfinished"
         self._inventory_record = directory / ".retcd-inventory"
+        content = read(self.pki / "ca/state.json")
         try:
-            self.state: Result = json.loads(read_plain(self.pki / "ca/state.json") or "{}")
+            self.state: Result = json.loads(content)
         except ValueError:
-            raise Refusal(f"{self.pki / 'ca/state.json'} is damaged or encrypted. Put the newest intact copy of pki there.") from None
+            self.state = {}
+        if content and not isinstance(self.state.get("format"), int):
+            # This fails with the cause: the file is damaged, or encrypted.
+            self.etcdutl(*self.command("list"))
         self._holders: dict[str, Result] = self.state.get("holders", {})
 
     def etcdutl(self, *arguments: str) -> str:
@@ -51,9 +52,9 @@ class Secrets:
         # git-crypt leaves no conflict markers.
         if shutil.which("git") and subprocess.run(["git", "-C", self.pki, "ls-files", "--unmerged"], capture_output=True).stdout:
             raise Refusal(f"{self.pki} has a conflict in git. Resolve it first: docs/tasks/share-with-team.md.")
-        for name in self.members():
-            self.member_files(name)
         warnings = self._run(*self.command("list")).stderr.splitlines() if self.state else []
+        if encrypted := [line.removeprefix("Warning: ") for line in warnings if "is encrypted with" in line]:
+            raise Refusal(as_sentences(encrypted[:1]))
         try:
             warnings += self._run("snapshot", "keygen", "--show", str(self.key)).stderr.splitlines() if self.key.exists() else []
         except Refusal as refusal:
@@ -84,7 +85,7 @@ class Secrets:
     def member_files(self, name: str) -> dict[str, bytes]:
         """Returns what a member needs of its folder, by the paths on its machine."""
         paths = sorted((self.pki / "members" / name).glob("*"))
-        return {str(PKI / path.name): read_plain(path) for path in paths if path.suffix in (".pem", ".crl") or path.name == "etcdctl.env"}
+        return {str(PKI / path.name): read(path) for path in paths if path.suffix in (".pem", ".crl") or path.name == "etcdctl.env"}
 
     def contents(self) -> list[str]:
         """Describes its keys, revocations and names. No command of etcdutl takes any of these away."""
@@ -127,14 +128,6 @@ class Secrets:
 
     def _expiring(self) -> list[str]:
         return sorted({file.split("/")[1] for file in self._soon_invalid() if not file.startswith("ca/")})
-
-
-def read_plain(path: Path) -> bytes:
-    content = read(path)
-    for marker, tool in ENCRYPTED.items():
-        if marker in content:
-            raise Refusal(f"{path} is encrypted with {tool}. Decrypt the secrets first: docs/tasks/share-with-team.md.")
-    return content
 
 
 def split_certificates(pem: str) -> list[str]:

@@ -154,6 +154,14 @@ fn exposed_keys_get_a_warning() {
 }
 
 #[test]
+fn pki_list_warns_of_an_encrypted_key_of_a_member() {
+    let folder = secrets();
+    fs::write(folder.path().join("p/members/a/peer-key.pem"), "age-encryption.org/v1\n").unwrap();
+    let (code, _, errors) = etcdutl(&folder, "pki list p");
+    assert!(code == 0 && errors.contains("peer-key.pem: it is encrypted with age"), "{errors}");
+}
+
+#[test]
 fn encrypted_file_is_refused_with_the_name_of_the_tool() {
     for (content, tool) in [
         ("\0GITCRYPT\0abc", "git-crypt"),
