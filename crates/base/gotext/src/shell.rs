@@ -1,4 +1,6 @@
 //! Arguments in the commands that messages suggest.
+//!
+//! `shlex` does not fit. It leaves control characters in its result, and a terminal would act on them.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,6 @@
 //! Hosts that are known without DNS: literal addresses, the lines of `/etc/hosts`, and `localhost`.
+//!
+//! hickory's `Hosts` does not fit. It skips addresses with an interface, such as `fe80::1%eth0`, which Go reads.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
