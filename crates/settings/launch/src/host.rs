@@ -3,15 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// Runs `systemctl show` with these arguments, and returns its output if it succeeds.
-type Show = Box<dyn Fn(&[&str]) -> Option<String>>;
+/// Runs `systemctl` with these arguments, and returns its output if it succeeds.
+type Systemctl = Box<dyn Fn(&[&str]) -> Option<String>>;
 
 pub(crate) struct Host {
     /// The directory with `etc` and `run`.
     pub(crate) root: PathBuf,
     /// Whether this process runs in a pod of Kubernetes.
     pub(crate) is_in_pod: bool,
-    pub(crate) systemctl_show: Show,
+    pub(crate) systemctl: Systemctl,
 }
 
 impl Host {
@@ -19,7 +19,7 @@ impl Host {
         Self {
             root: "/".into(),
             is_in_pod: std::env::var_os("KUBERNETES_SERVICE_HOST").is_some(),
-            systemctl_show: Box::new(systemctl_show),
+            systemctl: Box::new(systemctl),
         }
     }
 
@@ -39,8 +39,8 @@ impl Host {
     }
 }
 
-fn systemctl_show(arguments: &[&str]) -> Option<String> {
+fn systemctl(arguments: &[&str]) -> Option<String> {
     let mut systemctl = Command::new("systemctl");
-    let output = systemctl.arg("show").args(arguments).stdin(Stdio::null()).output().ok()?;
+    let output = systemctl.args(arguments).stdin(Stdio::null()).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }

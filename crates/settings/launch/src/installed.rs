@@ -1,8 +1,8 @@
 //! Finds the member that is installed on this machine, and reads its settings with the paths of the host.
 //!
 //! The caller is about to change that member's data. So two members, or a directory or URL that is known only at the member's start, are
-//! errors. A unit is read as the running systemd has loaded it. Wrappers, container runtimes and the users of a settings file cannot be
-//! asked, so the caller needs more evidence unless the result [is exact](Installed::is_exact).
+//! errors. So is a script or a container runtime in place of the member's binary. A settings file does not show who reads it, so the
+//! caller needs more evidence unless the result [is exact](Installed::is_exact).
 
 use std::collections::BTreeMap;
 use std::path::{self, Path, PathBuf};
@@ -12,9 +12,11 @@ use config_reader::Notice;
 
 use crate::host::Host;
 use crate::supervisor::{MANIFESTS_DIR, quoted};
-use crate::systemctl::Loaded;
 use crate::systemd::{UNIT_DIRS, USER_NOTE};
-use crate::{Error, Launch, Outcome, Supervisor, Variables, io_error, locate_tls_files};
+use crate::{
+    ADVICE, Error, Launch, Outcome, Supervisor, UNCERTAIN, UNKNOWN, Variables, io_error,
+    locate_tls_files,
+};
 
 const UNIT: &str = "etcd.service";
 const MANIFESTS: [&str; 2] = ["/etc/kubernetes/manifests/etcd.yaml", "/etc/kubernetes/etcd.yaml"];
@@ -25,9 +27,6 @@ const CONFIG_FILES: [&str; 4] = [
     "/etc/etcd/etcd.yml",
     "/etc/etcd/etcd.yaml",
 ];
-
-const ADVICE: &str = "Write the member's settings as ETCD_ variables into a file, with the host's paths and not a container's, and pass \
-    that as --settings";
 
 /// The reason why this machine's member is unknown.
 #[derive(Debug, thiserror::Error)]
@@ -83,7 +82,7 @@ pub struct Installed {
     pub doubts: Vec<String>,
     /// Whether the member is known to get these settings and to see the host's directories: a unit or a static pod runs it directly.
     pub is_exact: bool,
-    /// Whether its unit was changed, and systemd would still start it with the old settings. [`Self::config`] has those.
+    /// Whether its unit was changed, and systemd would still start the old version. [`Self::config`] has the new settings.
     pub needs_reload: bool,
     /// The program that runs it.
     pub runs: Runs,
@@ -175,7 +174,7 @@ impl Installed {
 
     fn read_on(host: &Host, file: &Path) -> Result<Self, NotFound> {
         let file = path::absolute(file).map_err(io_error("open", file))?;
-        let (mut launch, needs_reload) = read_as_started(host, &file)?;
+        let mut launch = read_launch(host, &file)?;
         let variables = launch.variables.clone();
         let (config, form) = match read_config(&mut launch) {
             Ok(read) => read,
@@ -213,14 +212,12 @@ impl Installed {
         };
         let runs = match (launch.image, launch.program) {
             (Some(image), _) => Runs::Image(image),
-            (None, Some(program)) if launch.is_direct || program.starts_with('/') => {
-                Runs::Binary(program.into())
-            }
-            (None, _) => Runs::Unknown,
+            (None, Some(program)) => Runs::Binary(program.into()),
+            (None, None) => Runs::Unknown,
         };
         Ok(Self {
             is_exact,
-            needs_reload,
+            needs_reload: launch.needs_reload,
             runs,
             is_enabled: host.is_enabled(&file),
             is_in_pod: host.is_in_pod,
@@ -259,41 +256,13 @@ impl Installed {
     }
 }
 
-/// Reads a file, as systemd has loaded it if it is a unit. Also returns whether the files would give other settings after a reload.
-fn read_as_started(host: &Host, file: &Path) -> Result<(Launch, bool), NotFound> {
-    let mut written = read_launch(file, None)?;
-    let is_unit = written.supervisor == Supervisor::Systemd;
-    let Some(loaded) = is_unit.then(|| Loaded::ask(host, file)).flatten() else {
-        return Ok((written, false));
-    };
-    if !loaded.is_from(file) {
-        let other = loaded.file().display();
-        if UNIT_DIRS.iter().any(|dir| file.starts_with(host.path(dir))) {
-            let why = format!(
-                "systemd uses {other} instead. Name that, or run `systemctl daemon-reload`"
-            );
-            return Err(NotFound::Unusable { file: file.to_owned(), why });
-        }
-        written.notes.push((Outcome::Unchecked, format!("{other}, which systemd uses instead")));
-        return Ok((written, false));
-    }
-    let launch = read_launch(file, Some(&loaded))?;
-    let settings = |launch: &Launch| {
-        let mut variables = launch.variables.clone();
-        variables.retain(|name, _| name.starts_with("ETCD_"));
-        (launch.arguments.clone(), variables, launch.program.clone(), launch.directory.clone())
-    };
-    let needs_reload = loaded.needs_reload() && settings(&launch) != settings(&written);
-    Ok((launch, needs_reload))
-}
-
-fn read_launch(file: &Path, loaded: Option<&Loaded>) -> Result<Launch, Error> {
+fn read_launch(host: &Host, file: &Path) -> Result<Launch, Error> {
     let bytes = textfile::read_bytes(file, textfile::BYTES_MAX).map_err(io_error("open", file))?;
-    Launch::read(file, &bytes, loaded)
+    Launch::read(host, file, &bytes)
 }
 
-/// Returns `etcd.service`, and then the units such as `etcd-events.service` that run a member too. A template's instance or a container counts
-/// if it is enabled.
+/// Returns `etcd.service`, and then the units such as `etcd-events.service` that run a member too. A template's instance counts if it is
+/// enabled, and so does another program that gets a member's URLs.
 fn member_units(host: &Host) -> Vec<PathBuf> {
     let mut by_name = BTreeMap::new();
     // Most systems lack some of these directories.
@@ -311,17 +280,17 @@ fn member_units(host: &Host) -> Vec<PathBuf> {
     let mut units = Vec::from_iter(by_name.remove(UNIT));
     for (name, unit) in by_name {
         let runs_member = |launch: Launch| {
-            let is_container = launch.volumes.is_some()
-                && host.is_enabled(&unit)
-                && launch
-                    .arguments
+            let has_urls = |word: &String| {
+                ["-peer-urls", "-client-urls", "-initial-cluster"]
                     .iter()
-                    .any(|word| word.starts_with("--initial-") || word.starts_with("--listen-"));
-            (launch.is_direct || is_container) && !launch.is_proxy
+                    .any(|flag| word.contains(flag))
+            };
+            let is_wrapped = host.is_enabled(&unit) && launch.other_command.iter().any(has_urls);
+            (launch.is_direct || is_wrapped) && !launch.is_proxy
         };
         // Such as Debian's etcd2.service. `systemctl link` keeps the name.
         let is_alias = unit.read_link().is_ok_and(|target| !target.ends_with(&name));
-        if (!is_alias || name.contains('@')) && read_launch(&unit, None).is_ok_and(runs_member) {
+        if (!is_alias || name.contains('@')) && read_launch(host, &unit).is_ok_and(runs_member) {
             units.push(unit);
         }
     }
@@ -329,25 +298,26 @@ fn member_units(host: &Host) -> Vec<PathBuf> {
 }
 
 fn read_config(launch: &mut Launch) -> Result<(Config, Form), String> {
-    if launch.is_compose {
-        return Err(format!("a file of Docker Compose is not read. {ADVICE}"));
+    if let Some(reason) = launch.unreadable.take() {
+        return Err(reason);
     }
     if launch.is_proxy {
         return Err("it starts a proxy, not a member".to_owned());
     }
     for flag in launch.drop_unknown() {
+        if flag.contains(UNKNOWN) {
+            return Err(format!("an argument {UNCERTAIN}. {ADVICE}"));
+        }
         if flag == "name"
             || ["-dir", "-url", "-urls", "-file"].iter().any(|end| flag.ends_with(end))
         {
-            return Err(format!(
-                "--{flag} depends on a command or on a variable that is not in the file. {ADVICE}"
-            ));
+            return Err(format!("--{flag} {UNCERTAIN}. {ADVICE}"));
         }
     }
     let locate = |path: &Path| match &launch.volumes {
         Some(volumes) => volumes.on_host(path).unwrap_or_else(|| path.to_owned()),
         None if launch.is_direct => launch.directory.join(path),
-        // A script or a wrapper may run the member in any directory.
+        // A settings file does not say in which directory the member runs.
         None => path.to_owned(),
     };
     let parsed = launch
@@ -381,9 +351,7 @@ fn read_config(launch: &mut Launch) -> Result<(Config, Form), String> {
             || launch.volumes.as_ref().is_some_and(|volumes| !volumes.contain(&dir))
         {
             let unread = match launch.volumes {
-                Some(_) => {
-                    " (only bind mounts with -v and hostPath volumes are followed, and no --env-file is read)"
-                }
+                Some(_) => " (only hostPath volumes are followed)",
                 None => "",
             };
             return Err(format!(

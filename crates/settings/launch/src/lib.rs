@@ -5,14 +5,17 @@
 //! | a unit, with its drop-ins and environment files | `systemd` |
 //! | a Pod's manifest | the kubelet |
 //! | a configuration file | `--config-file` |
-//! | any other, such as an environment file or a script | a `shell` |
+//! | an [environment file](EnvironmentFile) | systemd and a shell, where they agree |
+//!
+//! A script and the command of a container runtime are not read: only running them would show which settings and paths the member gets.
 //!
 //! [`Launch`] is the content of one such file. [`Installed`] is the member of this machine, for the tools that change its data.
 
+mod command;
+mod environment_file;
 mod host;
 mod installed;
 mod settings;
-mod shell;
 mod supervisor;
 mod systemctl;
 mod systemd;
@@ -25,15 +28,24 @@ use config::flag::Kind;
 use config_reader::yaml::{self, Node};
 use serde::Serialize;
 
+use command::{is_member, member_words};
+pub use environment_file::EnvironmentFile;
+use host::Host;
 pub use installed::{Installed, NotFound, Runs};
 use settings::flag_name;
 pub use settings::locate_tls_files;
 use supervisor::Supervisor;
-use systemctl::Loaded;
 use volumes::Volumes;
 
 /// Marks a part of a value that is known only when the member starts, such as the output of a command. No text file has it.
 const UNKNOWN: char = '\0';
+
+/// Follows the name of a setting whose value has [`UNKNOWN`].
+const UNCERTAIN: &str =
+    "has a variable, a command, a comment or a backslash whose effect is not certain";
+
+const ADVICE: &str = "Write the member's settings as ETCD_ variables into a file, with the host's paths and not a container's, and pass \
+    that instead; the commands that work in place take it as --settings";
 
 /// The global flags of etcdctl that take a value, and those that do not.
 const CLIENT_FLAGS: [&str; 11] = [
@@ -106,8 +118,6 @@ pub struct Launch {
     pub arguments: Vec<String>,
     /// Whether the arguments are those of a proxy instead.
     pub is_proxy: bool,
-    /// The arguments of a proxy's command, until the whole file is read.
-    proxy_arguments: Option<Vec<String>>,
     /// The environment. The flags of etcdctl are here too, as their variables.
     pub variables: Variables,
     /// The working directory; empty for that of this process.
@@ -119,6 +129,12 @@ pub struct Launch {
     environment_file: Option<PathBuf>,
     /// Whether a unit or a pod runs the member's binary without a wrapper.
     is_direct: bool,
+    /// The command of a unit or a pod that runs another program instead.
+    other_command: Vec<String>,
+    /// The first reason why the member's settings cannot be known. It is among the notes too.
+    unreadable: Option<String>,
+    /// Whether its unit has changed since systemd loaded it.
+    needs_reload: bool,
     /// The member's binary, if the file names one on the host.
     program: Option<String>,
     /// The image, if it runs in a container.
@@ -127,8 +143,6 @@ pub struct Launch {
     has_preparation: bool,
     /// Whether it has its own `/tmp` and `/var/tmp`.
     has_private_tmp: bool,
-    /// Whether the file is one of Docker Compose, which is read like a script.
-    is_compose: bool,
     /// The volumes, if it runs in a container.
     volumes: Option<Volumes>,
     /// The flags of access control that its files name outside of comments, as flags or as variables.
@@ -144,23 +158,21 @@ pub enum Words {
     Arguments,
     /// The same, and flags of etcdctl.
     WithClient,
-    /// Commands of any programs.
-    Mixed,
 }
 
 impl Launch {
     /// Reads the content of a file, and the files that it refers to.
     pub fn of_file(path: &Path, bytes: &[u8]) -> Result<Self, Error> {
-        Self::read(path, bytes, None)
+        Self::read(&Host::this(), path, bytes)
     }
 
-    /// If the file is a unit, what systemd has `loaded` takes the place of its directives.
-    fn read(path: &Path, bytes: &[u8], loaded: Option<&Loaded>) -> Result<Self, Error> {
+    fn read(host: &Host, path: &Path, bytes: &[u8]) -> Result<Self, Error> {
         let (mut launch, text) = (Self::default(), decode(path, bytes)?);
         let root = yaml::parse(&text).ok().map(|(root, _)| root);
         let key = |name| root.as_ref().and_then(|root| field(root, name));
         if text.lines().any(|line| line.trim() == "[Service]") {
-            systemd::read_unit(&mut launch, path, bytes, loaded)?;
+            launch.check_encoding(path, bytes);
+            systemd::read_unit(&mut launch, host, path, &text)?;
         } else if let Some(spec) = key("spec")
             && field(spec, "containers").is_some()
         {
@@ -168,45 +180,54 @@ impl Launch {
         } else if CONFIG_FILE_KEYS.into_iter().any(|name| key(name).is_some()) {
             launch.arguments.push(format!("--config-file={}", path.display()));
         } else {
-            launch.is_compose = key("services").is_some();
             launch.check_encoding(path, bytes);
-            if text.starts_with("#!") && bytes.contains(&b'\r') {
-                launch.notes.push((
-                    Outcome::Failed,
-                    "the script has CRLF line ends, which a shell does not read".to_owned(),
-                ));
-            }
-            launch.note_mentions(&text);
-            launch.add_script(&text);
-            launch.choose_program();
-            launch.compare_with_systemd(&text);
-            // The package's unit passes this variable as arguments.
-            let more =
-                launch.variables.iter().filter(|(_, value)| value.trim_start().starts_with("--"));
-            let others = more.clone().filter(|(name, _)| *name != "DAEMON_ARGS");
-            launch.notes.extend(others.map(|(name, _)| {
-                (
-                    Outcome::Unchecked,
-                    format!("whether the member gets the flags in {name}; check its unit"),
-                )
-            }));
-            let more: Vec<_> = more.flat_map(|(_, value)| systemd::split(value)).collect();
-            launch.add_words(more, Words::Mixed);
+            launch.add_environment_file(&EnvironmentFile::parse(&text));
         }
-        launch.choose_program();
         launch.report_lost_settings();
         Ok(launch)
     }
 
-    /// Makes this the launch of a proxy, if the file starts one and has no arguments for a member. A proxy reads no variables.
-    fn choose_program(&mut self) {
-        let Some(arguments) = self.proxy_arguments.take() else { return };
-        if self.arguments.is_empty() {
-            (self.arguments, self.is_proxy) = (arguments, true);
-            self.variables.clear();
-        } else {
-            self.notes.push((Outcome::Unchecked, "the proxy that it starts too".to_owned()));
+    /// Adds an environment file without its unit.
+    pub fn add_environment_file(&mut self, file: &EnvironmentFile) {
+        if let Some(line) = file.foreign_line() {
+            let reason = format!(
+                "line {line} is not NAME=VALUE, and the file is no unit, manifest or configuration file. Scripts and files of Docker \
+                 Compose are not read. {ADVICE}"
+            );
+            return self.give_up(Outcome::Failed, reason);
         }
+        if let Some(cause) = file.unclear() {
+            self.give_up(Outcome::Failed, cause.to_owned());
+        }
+        if file.exports_settings() {
+            let reason = "whether a shell reads this file: systemd ignores the lines with export";
+            self.notes.push((Outcome::Unchecked, reason.to_owned()));
+        }
+        self.note_mentions(file.text());
+        self.variables = file.for_any_reader();
+        let mut flags = Vec::new();
+        for (name, value) in self.variables.clone() {
+            // The package's unit passes this variable as arguments.
+            if name != "DAEMON_ARGS" {
+                if !value.trim_start_matches([UNKNOWN, ' ']).starts_with("--") {
+                    continue;
+                }
+                let reason = format!("whether the member gets the flags in {name}; check its unit");
+                self.notes.push((Outcome::Unchecked, reason));
+            }
+            if value.contains(UNKNOWN) {
+                self.give_up(Outcome::Unchecked, format!("{name} {UNCERTAIN}. {ADVICE}"));
+            } else {
+                flags.extend(systemd::split(&value));
+            }
+        }
+        self.add_words(flags, Words::Arguments);
+    }
+
+    /// Records that the member's settings cannot be known. No command changes such a member's data.
+    fn give_up(&mut self, outcome: Outcome, reason: String) {
+        self.unreadable.get_or_insert_with(|| reason.clone());
+        self.notes.push((outcome, reason));
     }
 
     fn note_mentions(&mut self, text: &str) {
@@ -250,23 +271,22 @@ impl Launch {
             .position(|word| word == "grpc-proxy")
             .filter(|_| kind != Words::WithClient)
         {
-            self.proxy_arguments = Some(join_proxy_values(&words[at + 1..]));
+            self.arguments = join_proxy_values(&words[at + 1..]);
+            self.is_proxy = true;
+            // A proxy reads no variables.
+            self.variables.clear();
             return;
         } else if before_start.first().is_some_and(|word| word == "gateway") {
             let reason =
                 "the gateway, which passes TLS through; the members' certificates need its address";
             return self.notes.push((Outcome::Unchecked, reason.to_owned()));
         }
-        let (mut words, mut is_switch) = (words.into_iter(), false);
+        let mut words = words.into_iter();
         while let Some(word) = words.next() {
             let (name, inline) = word
                 .split_once('=')
                 .map_or((&*word, None), |(name, value)| (name, Some(value.to_owned())));
             let flag = name.strip_prefix("--").or(name.strip_prefix('-')).unwrap_or_default();
-            let follows_switch = std::mem::replace(
-                &mut is_switch,
-                config_reader::find(flag).is_some_and(|known| known.kind == Kind::Bool),
-            );
             let mut value = |is_switch: bool| {
                 inline
                     .clone()
@@ -286,136 +306,25 @@ impl Launch {
                 );
             } else if let Some(value) = inline.filter(|_| is_variable_name(name)) {
                 self.variables.insert(name.to_owned(), value);
-            } else if kind == Words::WithClient {
+            } else {
                 self.arguments.push(word);
-            } else if gotext::strconv::parse_bool(name).is_ok() && follows_switch {
-                // A member takes it for a stray argument.
-                self.arguments.push(word);
-            } else if name.starts_with("--") && flag.starts_with(char::is_alphabetic) {
-                self.notes.push((
-                    Outcome::Warning,
-                    format!("skipped {name:?}; a member would refuse that flag"),
-                ));
             }
         }
     }
 
-    /// Adds a command line. The member's binary or a shell may follow a wrapper such as `ionice` or `docker run`, whose flags do not count.
-    fn add_command(&mut self, words: &[String], kind: Words) {
-        let takes_value = |word: &String| {
-            word.ends_with('>')
-                || word.starts_with('-')
-                    && config_reader::find(word.trim_start_matches('-'))
-                        .is_some_and(|flag| flag.kind != Kind::Bool)
+    /// Adds the command of a unit or a pod.
+    fn add_command(&mut self, words: &[String]) {
+        let Some(mut arguments) = member_words(words) else {
+            let program = words.first().map_or("", String::as_str);
+            let reason = format!(
+                "it runs {program:?} and not etcd itself. Scripts and the commands of container runtimes are not read. {ADVICE}"
+            );
+            self.other_command = words.to_vec();
+            return self.give_up(Outcome::Unchecked, reason);
         };
-        let is_program =
-            |at: &usize| is_member(&words[*at]) && !words[..*at].last().is_some_and(takes_value);
-        let program = (0..words.len())
-            .take(1)
-            .find(is_program)
-            .or_else(|| (0..words.len()).rfind(is_program));
-        let shell = words.windows(3).position(|next| {
-            next[0].ends_with("sh") && next[1].starts_with('-') && next[1].ends_with('c')
-        });
-        // A script is not searched for further shells, so this ends.
-        let shell = shell.filter(|_| kind == Words::Arguments && program != Some(0));
-        // A container's image may run the member itself.
-        let image = || words.iter().rposition(|word| is_image(word));
-        if let Some(at) = program.filter(|_| shell.is_none()) {
-            self.program = Some(words[at].clone());
-        }
-        let (program, kind) =
-            if program.is_some() { (program, kind) } else { (image(), Words::Mixed) };
-        let Some(at) = shell.or(program) else {
-            return self.add_words(words.to_vec(), Words::Mixed);
-        };
-        let assignments =
-            words[..at].iter().filter_map(|word| word.trim_start_matches("--env=").split_once('='));
-        self.variables.extend(
-            assignments
-                .filter(|(name, _)| is_variable_name(name))
-                .map(|(name, value)| (name.into(), value.into())),
-        );
-        match shell {
-            Some(_) => self.add_script(&words[at + 2]),
-            None => self.add_words(words[at + 1..].to_vec(), kind),
-        }
-    }
-
-    fn add_script(&mut self, text: &str) {
-        let (mut script, mut exported) =
-            (shell::Script::new(text), Vec::from_iter(self.variables.keys().cloned()));
-        let (mut is_program, mut is_in_array) = (text.starts_with("#!"), false);
-        let (mut has_only_flags, mut exports_all) = (!is_program, false);
-        while let Some(command) = script.next_command(&self.variables) {
-            let words = command
-                .inspect_err(|reason| self.notes.push((Outcome::Failed, (*reason).to_owned())))
-                .unwrap_or_default();
-            let name = |word: &String| word.split('=').next().unwrap_or_default().to_owned();
-            let Some(first) = words.first() else { continue };
-            let is_flag = first
-                .strip_prefix("--")
-                .is_some_and(|rest| rest.split('=').next().and_then(config_reader::find).is_some())
-                && first != "--version";
-            has_only_flags &= first.starts_with('-');
-            if is_flag && !has_only_flags && !is_in_array {
-                let cause = "the line before it is a comment, or does not end with a backslash";
-                self.notes
-                    .push((Outcome::Failed, format!("no command gets {:?}: {cause}", name(first))));
-            } else if let ("." | "source", Some(file)) = (&**first, words.get(1)) {
-                let (file, advice) = (
-                    file.replace(UNKNOWN, "$"),
-                    "check a copy of the script with that file pasted in",
-                );
-                self.notes
-                    .push((Outcome::Unchecked, format!("the settings in {file:?}; {advice}")));
-            } else if !words.iter().any(|word| word == "--version") {
-                // `export`, or assignments before a command.
-                if !["local", "readonly"].contains(&&**first)
-                    && !words.iter().all(|word| word.contains('='))
-                {
-                    exported.extend(words.iter().map(name));
-                }
-                // An environment file has only assignments, perhaps with spaces around the sign.
-                let program =
-                    words.iter().find(|word| !word.contains('=') && !word.starts_with("ETCD_"));
-                is_program |= !has_only_flags
-                    && !words.contains(&"=".to_owned())
-                    && program.is_some_and(|word| {
-                        word != "export"
-                            && !word.starts_with(['-', '['])
-                            && (!first.contains('=') || word.contains("etcd"))
-                    });
-                exports_all |= first == "set"
-                    && words.iter().any(|word| {
-                        word == "allexport" || (word.starts_with('-') && word.contains('a'))
-                    });
-                self.add_command(&words, Words::Mixed);
-            }
-            is_in_array |= words.iter().any(|word| word.contains("=("));
-            is_in_array &= !words.last().is_some_and(|word| word.ends_with(')'));
-        }
-        // A script may keep the value of a flag in a variable that the member does not get.
-        let of_flags = self.arguments.iter().filter_map(|word| {
-            Some(config_reader::variable(word.trim_start_matches('-').split_once('=')?.0))
-        });
-        for name in of_flags.filter(|name| !exported.contains(name)) {
-            self.variables.remove(&name);
-        }
-        if is_program {
-            let is_lost = |name: &&String| {
-                !exports_all
-                    && !exported.contains(name)
-                    && name.starts_with("ETCD_")
-                    && config_reader::find(&flag_name(name)).is_some()
-            };
-            let lost = self.variables.keys().filter(is_lost);
-            self.notes.extend(lost.map(|name| {
-                (Outcome::Warning, format!("{name} is not exported, so the member does not get it"))
-            }));
-            let reason = "which of its settings the script passes to the member, because it is not run; see `etcdctl config show`";
-            self.notes.push((Outcome::Unchecked, reason.to_owned()));
-        }
+        self.is_direct = true;
+        self.program = Some(arguments.remove(0));
+        self.add_words(arguments, Words::Arguments);
     }
 
     fn add_pod(&mut self, spec: &Node) {
@@ -430,8 +339,6 @@ impl Launch {
         };
         command(container).for_each(|word| self.note_mentions(word));
         self.add_container(container);
-        let first = items(field(container, "command")).first().and_then(scalar);
-        self.is_direct = first.is_none_or(is_member);
         self.program = None;
         self.image = field(container, "image").and_then(scalar).map(str::to_owned);
         self.volumes = Some(Volumes::of_pod(spec, container));
@@ -467,10 +374,15 @@ impl Launch {
         if field(container, "envFrom").is_some() {
             self.notes.push((Outcome::Unchecked, "the variables of envFrom".to_owned()));
         }
-        self.add_command(
-            &Vec::from_iter(command(container).map(|word| expand(word, &self.variables))),
-            Words::Arguments,
-        );
+        let mut words =
+            Vec::from_iter(command(container).map(|word| expand(word, &self.variables)));
+        // Without a command, the image runs the member.
+        if field(container, "command").is_none()
+            && words.first().is_none_or(|word| word.starts_with('-'))
+        {
+            words.insert(0, "etcd".to_owned());
+        }
+        self.add_command(&words);
     }
 
     /// The member does not read an environment file itself, so it is not enough that this program can decode it.
@@ -491,34 +403,7 @@ impl Launch {
             "{} {cause}, which systemd and shells do not read; save it as plain UTF-8",
             path.display()
         );
-        self.notes.push((Outcome::Failed, reason));
-    }
-
-    /// Warns where a file that a shell has read would mean something else in `EnvironmentFile=`.
-    fn compare_with_systemd(&mut self, text: &str) {
-        if !text.starts_with("#!")
-            && text.lines().any(|line| {
-                line.trim_start()
-                    .strip_prefix("export ")
-                    .is_some_and(|rest| !rest.starts_with("ETCDCTL_"))
-            })
-        {
-            self.notes.push((
-                Outcome::Unchecked,
-                "whether a shell reads this file: systemd ignores the lines with export".to_owned(),
-            ));
-        }
-        for (name, value) in systemd::environment(text)
-            .into_iter()
-            .filter(|(name, _)| name.starts_with("ETCD_") && !text.starts_with("#!"))
-        {
-            if self.variables.get(&name).is_some_and(|own| *own != value) {
-                let reason = format!(
-                    "read {name} as a shell does. systemd keeps spaces, comments and $ in a value; to check that, pass the unit"
-                );
-                self.notes.push((Outcome::Warning, reason));
-            }
-        }
+        self.give_up(Outcome::Failed, reason);
     }
 }
 
@@ -531,15 +416,6 @@ fn join_proxy_values(words: &[String]) -> Vec<String> {
         joined.push(value.map_or_else(|| word.clone(), |value| format!("{word}={value}")));
     }
     joined
-}
-
-fn is_member(program: &str) -> bool {
-    !program.contains(['=', ':', ' '])
-        && Path::new(program).file_name().is_some_and(|name| name == "etcd")
-}
-
-fn is_image(word: &str) -> bool {
-    word.contains("etcd:") && !word.contains(":/") && !word.contains('=') && word.contains('/')
 }
 
 fn command(container: &Node) -> impl Iterator<Item = &str> {
@@ -606,24 +482,12 @@ mod tests {
     }
 
     #[test]
-    fn flags_after_a_broken_continuation_line_fail() {
-        for gap in ["\\\n# --name a \\\n", "\n", "\\ \n", "\\\r\n", "\\\n"] {
-            let text = format!("#!/bin/sh\nexec etcd {gap} --client-cert-auth\n");
-            let notes = Launch::of_file(Path::new("file"), text.as_bytes()).unwrap().notes;
-            assert_eq!(
-                notes.iter().any(|(outcome, _)| *outcome == Outcome::Failed),
-                gap != "\\\n",
-                "{text:?}"
-            );
-        }
-    }
-
-    #[test]
     fn settings_that_do_not_reach_the_member_are_reported() {
         for (text, expected) in [
             ("[Service]\nExecStart=/usr/bin/etcd\n --client-cert-auth\n", Outcome::Failed),
             ("[Service]\n[Install]\nEnvironment=ETCD_CLIENT_CERT_AUTH=true\n", Outcome::Failed),
             ("[Service]\nExecStart=/opt/wrapper\n", Outcome::Unchecked),
+            ("[Service]\nExecStart=/opt/etcd\n# a \\\nEnvironment=ETCD_NAME=a\n", Outcome::Failed),
             ("DAEMON_ARGS='--name a'\n--client-cert-auth\n", Outcome::Failed),
             ("[Service]\nEnvironment=A=--name=a --client-cert-auth\n", Outcome::Failed),
             ("[Service]\nEnvironment=A=--client-cert-auth\nExecStart=etcd $B\n", Outcome::Warning),
@@ -632,12 +496,7 @@ mod tests {
                 Outcome::Warning,
             ),
             ("DAEMON_OPTS=--client-cert-auth\n", Outcome::Unchecked),
-            ("#!/bin/sh\n${BIN:-etcd}\n --client-cert-auth\n", Outcome::Failed),
-            ("#!/bin/sh\nETCD_CLIENT_CERT_AUTH=true\netcd\n", Outcome::Warning),
-            (
-                "#!/bin/bash\nargs=(\n --name a\n)\nETCD_CLIENT_CERT_AUTH=true etcd ${args[@]}\n",
-                Outcome::Unchecked,
-            ),
+            ("#!/bin/sh\nETCD_CLIENT_CERT_AUTH=true\netcd\n", Outcome::Failed),
         ] {
             assert_eq!(
                 Launch::of_file(Path::new("file"), text.as_bytes()).unwrap().notes[0].0,
@@ -648,15 +507,13 @@ mod tests {
     }
 
     #[test]
-    fn member_is_found_behind_wrappers_sidecars_and_comments() {
+    fn member_is_found_behind_plain_wrappers_sidecars_and_comments() {
         for text in [
             "[Service]\nExecStart=/usr/bin/ionice -c 2 /usr/bin/etcd --name etcd",
-            "[Service]\nExecStart=/usr/bin/docker run --name other -v /d:/var/lib/etcd quay.io/coreos/etcd:v3.5.9 etcd --name etcd",
-            "[Service]\nExecStart=/usr/bin/docker run --name other quay.io/coreos/etcd:v3.5.9 --name etcd",
+            "[Service]\nExecStart=/usr/bin/etcd \\\n# --name old \\\n --name etcd",
+            "spec:\n  containers:\n  - args: [--name=etcd]",
             "[Service]\nExecStart=/bin/bash -c \"GOMAXPROCS=$(nproc) /usr/bin/etcd --name=\\\"etcd\\\"\"",
             "spec:\n  containers:\n  - command: [sleep]\n  - command: [etcd, --name=etcd]",
-            "#!/bin/sh\nETCD_NAME=etcd\netcd --version\nexec etcd --name=$ETCD_NAME",
-            "nohup etcd --name etcd >> /var/log/etcd",
             "; don't edit\n;ETCD_NAME=old\nDAEMON_ARGS='--name etcd'",
         ] {
             let launch = Launch::of_file(Path::new("file"), text.as_bytes()).unwrap();

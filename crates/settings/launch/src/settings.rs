@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use config_reader::{Parsed, Stop};
 
-use crate::{Launch, Outcome, UNKNOWN};
+use crate::{Launch, Outcome, UNCERTAIN, UNKNOWN};
 
 impl Launch {
     /// Reads the settings as the member's start does. That opens some of their files, so `locate` first says where this process finds
@@ -55,7 +55,7 @@ impl Launch {
             // Without one of its files, the result would be that of other settings.
             let outcome =
                 if name.ends_with("-file") { Outcome::Failed } else { Outcome::Unchecked };
-            notes.push((outcome, format!("the value of {name:?} depends on a command or on a variable that is not in the file")));
+            notes.push((outcome, format!("the value of {name:?} {UNCERTAIN}")));
         }
         unknown
     }

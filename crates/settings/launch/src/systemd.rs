@@ -1,14 +1,18 @@
-//! Reads a service unit by the rules of `systemd.exec(5)` and `systemd.service(5)`, from its files or as systemd has [loaded](Loaded) it.
+//! Reads a service unit from its files, by the rules of `systemd.exec(5)` and `systemd.service(5)`. A running systemd says
+//! [which files](crate::systemctl) those are.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{ErrorKind, Read as _};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use super::{Launch, UNKNOWN, Variables, Words, decode, is_member, is_variable_name};
-use crate::shell::Script;
-use crate::systemctl::{self, Loaded};
-use crate::{Error, Outcome, Supervisor, Volumes, io_error};
+use crate::command::is_script;
+use crate::environment_file::{HIDING_COMMENT, is_comment, may_hide};
+use crate::host::Host;
+use crate::systemctl::{self, Answer, Loaded};
+use crate::{
+    ADVICE, EnvironmentFile, Error, Launch, Outcome, Supervisor, UNKNOWN, Variables, decode,
+    io_error, is_variable_name,
+};
 
 /// The directories of system units. A drop-in in a later one hides those of the same name.
 pub(super) const UNIT_DIRS: [&str; 5] = [
@@ -32,30 +36,34 @@ const NOT_FOLLOWED: [&str; 6] = [
 /// The variables that systemd sets for a service, besides those for the directories that it creates.
 const SET_BY_SYSTEMD: [&str; 5] = ["HOME", "USER", "LOGNAME", "SHELL", "INVOCATION_ID"];
 
-/// These run the program that they are given on the host.
-const WRAPPERS: [&str; 8] = ["bash", "sh", "env", "nice", "ionice", "chrt", "taskset", "numactl"];
-
 /// Begins the note on the service's user, which does not concern the settings themselves.
 pub(super) const USER_NOTE: &str = "whether the user";
 
 pub(super) fn read_unit(
     launch: &mut Launch,
+    host: &Host,
     path: &Path,
-    bytes: &[u8],
-    loaded: Option<&Loaded>,
+    text: &str,
 ) -> Result<(), Error> {
     launch.supervisor = Supervisor::Systemd;
+    let mut name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+    let mut loaded_drop_ins = None;
+    if let Some(loaded) = ask_systemd(launch, host, path) {
+        if let Some(id) = loaded.id {
+            name = id.trim_end_matches(".service").to_owned();
+        }
+        launch.variables = loaded.inherited;
+        launch.needs_reload = loaded.needs_reload;
+        if !loaded.needs_reload {
+            loaded_drop_ins = Some(loaded.drop_ins);
+        }
+    }
     let mut service = Service::default();
-    launch.check_encoding(path, bytes);
-    service.add(&decode(path, bytes)?, launch);
-    for drop_in in drop_ins(path)? {
-        service.add(&read(launch, &drop_in)?, launch);
+    service.add(path, text, launch);
+    for drop_in in loaded_drop_ins.map_or_else(|| drop_ins(path), Ok)? {
+        service.add(&drop_in, &read(launch, &drop_in)?, launch);
     }
-    let name = path.file_stem().unwrap_or_default().to_string_lossy();
     launch.has_preparation = service.0.contains_key("ExecStartPre");
-    if let Some(loaded) = loaded {
-        service = service.as_loaded(loaded, &name);
-    }
     let values =
         |key| service.0.get(key).into_iter().flatten().map(|value| with_specifiers(value, &name));
     for word in values("Environment").flat_map(|line| split(&line)) {
@@ -103,13 +111,37 @@ pub(super) fn read_unit(
             "systemd refuses a second ExecStart=; put an empty ExecStart= before it".to_owned(),
         ));
     }
-    if let Some(line) = values("ExecStart").next_back() {
-        read_exec_start(launch, &line);
-    }
+    read_exec_start(launch, &values("ExecStart").next_back().unwrap_or_default());
     if values("RootDirectory").chain(values("RootImage")).next().is_some() {
         launch.program = None;
     }
     Ok(())
+}
+
+/// Returns the unit that systemd has loaded from this file.
+fn ask_systemd(launch: &mut Launch, host: &Host, file: &Path) -> Option<Loaded> {
+    match systemctl::ask(host, file) {
+        Answer::Loaded(loaded) if loaded.is_from(file) => return Some(loaded),
+        Answer::Loaded(loaded) => {
+            let other = loaded.file.display();
+            if UNIT_DIRS.iter().any(|dir| file.starts_with(host.path(dir))) {
+                let reason = format!(
+                    "systemd uses {other} instead. Name that, or run `systemctl daemon-reload`"
+                );
+                launch.give_up(Outcome::Unchecked, reason);
+            } else {
+                launch
+                    .notes
+                    .push((Outcome::Unchecked, format!("{other}, which systemd uses instead")));
+            }
+        }
+        Answer::Failed => {
+            let reason = "whether systemd has loaded this unit, because systemctl has failed";
+            launch.notes.push((Outcome::Unchecked, reason.to_owned()));
+        }
+        Answer::NotLoaded => {}
+    }
+    None
 }
 
 /// Reads a value of `EnvironmentFile=`.
@@ -133,24 +165,23 @@ fn read_environment_file(launch: &mut Launch, file: &str) -> Result<(), Error> {
         text => {
             let text = text?;
             launch.note_mentions(&text);
-            if text.lines().any(|line| line.trim_start().starts_with("export ETCD_")) {
+            let parsed = EnvironmentFile::parse(&text);
+            if let Some(cause) = parsed.unclear() {
+                launch
+                    .give_up(Outcome::Failed, format!("{}, {cause}", file.trim_start_matches('-')));
+            }
+            if parsed.exports_settings() {
                 launch.notes.push((
                     Outcome::Warning,
                     format!("systemd ignores the lines with export in EnvironmentFile={file}"),
                 ));
             }
-            let variables = environment(&text);
-            for line in text
-                .lines()
-                .map(str::trim)
-                .filter(|line| line.starts_with("--") || line.starts_with("ETCD_"))
-            {
-                let key = line.split([' ', '=', '"', '\'', '\\']).next().unwrap_or_default();
-                if !variables.iter().any(|(name, value)| name == key || value.contains(key)) {
+            for line in parsed.stray_lines() {
+                if line.starts_with("--") || line.starts_with("ETCD_") {
                     note_ignored(launch, line, "it is no assignment");
                 }
             }
-            launch.variables.extend(variables);
+            launch.variables.extend(parsed.for_systemd());
             launch.environment_file = Some(file.trim_start_matches('-').into());
         }
     }
@@ -166,53 +197,11 @@ fn read_exec_start(launch: &mut Launch, line: &str) {
     launch.notes.extend(unused.map(|(name, _)| {
         (Outcome::Warning, format!("ExecStart= does not use the flags in {name}"))
     }));
-    let mut words = command(line, &launch.variables);
-    let mut kind = Words::Arguments;
-    if let Some(inner) = plain_shell_command(&words, &launch.variables) {
-        (words, kind) = (inner, Words::Mixed);
+    launch.add_command(&command(line, &launch.variables));
+    if let Some(program) = launch.program.as_deref().filter(|program| is_script(program)) {
+        let reason = format!("{program} is a script, and its settings are not read. {ADVICE}");
+        launch.give_up(Outcome::Unchecked, reason);
     }
-    let program = words.iter().find(|word| kind == Words::Arguments || !word.contains('='));
-    launch.is_direct = program.is_some_and(|program| is_member(program));
-    if let Some(program) = program.filter(|program| !launch.is_direct || is_script(program)) {
-        launch.notes.push((
-            Outcome::Unchecked,
-            format!("which settings {program:?} passes to the member; see `etcdctl config show`"),
-        ));
-    }
-    launch.volumes = Volumes::of_command(&words);
-    launch.add_command(&words, kind);
-    let is_wrapper =
-        |program: &String| WRAPPERS.iter().any(|name| Path::new(program).ends_with(name));
-    if launch.volumes.is_some() {
-        launch.image = words.iter().rfind(|word| super::is_image(word)).cloned();
-    }
-    if !launch.is_direct && !words.first().is_some_and(is_wrapper) {
-        launch.program = None;
-    }
-}
-
-/// Returns the words of `sh -c SCRIPT` if the script only sets variables and runs the member's binary, as in Fedora's unit.
-fn plain_shell_command(words: &[String], variables: &Variables) -> Option<Vec<String>> {
-    let [shell, flag, text] = words else { return None };
-    if !["sh", "bash"].iter().any(|name| Path::new(shell).ends_with(name)) || flag != "-c" {
-        return None;
-    }
-    let mut script = Script::new(text.trim());
-    let mut inner = script.next_command(variables)?.ok()?;
-    inner.retain(|word| word != "exec");
-    let at = inner.iter().position(|word| !word.contains('='))?;
-    // A shell also replaces `~` and wildcards.
-    let is_literal = |word: &String| !word.contains([UNKNOWN, '~', '*']);
-    let is_plain =
-        inner[at].starts_with('/') && is_member(&inner[at]) && inner[at..].iter().all(is_literal);
-    (is_plain && script.next_command(variables).is_none()).then_some(inner)
-}
-
-/// A script may have the name `etcd` too.
-fn is_script(program: &str) -> bool {
-    let mut start = [0; 2];
-    let read = File::open(program).and_then(|mut file| file.read_exact(&mut start));
-    read.is_ok() && start == *b"#!"
 }
 
 /// Names only the line's first word, because its value may be a secret.
@@ -227,7 +216,7 @@ fn read(launch: &mut Launch, path: &Path) -> Result<String, Error> {
     decode(path, &bytes)
 }
 
-/// Returns the drop-ins of a unit in their order. An installed unit has them in all unit directories.
+/// Returns the drop-ins that systemd would load for a unit, in their order. An installed unit has them in all unit directories.
 fn drop_ins(unit: &Path) -> Result<Vec<PathBuf>, Error> {
     let unit = std::path::absolute(unit).map_err(io_error("open", unit))?;
     let (Some(parent), Some(name)) = (unit.parent(), unit.file_name()) else {
@@ -239,10 +228,13 @@ fn drop_ins(unit: &Path) -> Result<Vec<PathBuf>, Error> {
         vec![parent]
     };
     let mut by_name = BTreeMap::new();
-    // Drop-ins of all services and of the unit's template apply too.
+    // For `etcd-a@b.service`, those of `service`, `etcd-.service` and `etcd-a@.service` apply too.
     let name = name.to_string_lossy();
-    let template = name.split_once('@').map(|(prefix, _)| format!("{prefix}@.service"));
-    let names = Vec::from_iter(["service"].into_iter().chain(template.as_deref()).chain([&*name]));
+    let mut names = vec!["service".to_owned()];
+    for (at, _) in name.match_indices(['-', '@']) {
+        names.push(format!("{}.service", &name[..=at]));
+    }
+    names.push(name.into_owned());
     for dir in dirs
         .iter()
         .flat_map(|dir| names.iter().map(|name| dir.join(format!("{name}.d"))))
@@ -264,44 +256,11 @@ fn drop_ins(unit: &Path) -> Result<Vec<PathBuf>, Error> {
 struct Service(BTreeMap<String, Vec<String>>);
 
 impl Service {
-    /// Returns the directives that systemd has loaded. `self` is from the files of the unit `name`.
-    fn as_loaded(&self, loaded: &Loaded, name: &str) -> Self {
-        let mut service = Self::default();
-        let mut add = |key: &str, value: &str| {
-            service.0.entry(key.to_owned()).or_default().push(value.replace('%', "%%"));
-        };
-        for key in systemctl::PLAIN.into_iter().chain(["Environment"]) {
-            loaded.values(key).for_each(|value| add(key, value));
-        }
-        loaded.environment_files().for_each(|file| add("EnvironmentFile", &file));
-        loaded.working_directory().inspect(|dir| add("WorkingDirectory", dir));
-        if let Some((program, arguments)) = loaded.command() {
-            // Only the file shows which spaces are inside a word.
-            let own = self.0.get("ExecStart").and_then(|lines| lines.last());
-            let own = own.map(|line| with_specifiers(line, name)).unwrap_or_default();
-            let (prefixes, words) = split_command(&own);
-            let is_same = words.split_first().is_some_and(|(first, rest)| {
-                Path::new(program).ends_with(first) && rest.join(" ") == arguments
-            });
-            let escaped = arguments.replace('\\', "\\\\").replace('"', "\\\"").replace('\'', "\\'");
-            let no_variables = if prefixes.contains(':') { ":" } else { "" };
-            add(
-                "ExecStart",
-                &if is_same { own } else { format!("{no_variables}{program} {escaped}") },
-            );
-        }
-        service
-    }
-
-    fn add(&mut self, text: &str, launch: &mut Launch) {
+    fn add(&mut self, path: &Path, text: &str, launch: &mut Launch) {
         launch.note_mentions(text);
-        // A comment does not end a continued line.
-        let lines: String = text
-            .split_inclusive('\n')
-            .filter(|line| !line.trim_start().starts_with(['#', ';']))
-            .collect();
+        let joined = join_lines(launch, path, text);
         let mut is_service = false;
-        for line in lines.replace("\\\n", " ").lines().map(str::trim) {
+        for line in joined.lines().map(str::trim) {
             let has_setting = |starts: &[&str]| starts.iter().any(|start| line.starts_with(start));
             match line.split_once('=').filter(|_| is_service) {
                 _ if line.starts_with('[') => is_service = line == "[Service]",
@@ -327,13 +286,39 @@ impl Service {
     }
 }
 
+/// Drops the comments of a unit, and joins its continued lines. Gives up where versions of systemd get different results.
+fn join_lines(launch: &mut Launch, path: &Path, text: &str) -> String {
+    let place = path.display();
+    let mut joined = String::new();
+    let mut is_continued = false;
+    let mut lines = text.lines().zip(1..).peekable();
+    while let Some((line, number)) = lines.next() {
+        if is_comment(line) {
+            // A comment does not end a continued line. Old versions pass it to the member, which then does not start at all.
+            if !is_continued && lines.peek().is_some_and(|(next, _)| may_hide(line, next)) {
+                launch
+                    .give_up(Outcome::Failed, format!("{place}, line {number}: {HIDING_COMMENT}"));
+            }
+        } else if line.starts_with(".include") {
+            let cause = "only old versions of systemd read .include. Use a drop-in";
+            launch.give_up(Outcome::Failed, format!("{place}, line {number}: {cause}"));
+        } else {
+            let backslashes = line.len() - line.trim_end_matches('\\').len();
+            is_continued = backslashes % 2 == 1;
+            joined += &line[..line.len() - usize::from(is_continued)];
+            joined.push(if is_continued { ' ' } else { '\n' });
+        }
+    }
+    joined
+}
+
 /// `unit` is the unit's name without its suffix.
 fn with_specifiers(text: &str, unit: &str) -> String {
     let (prefix, instance) = unit.split_once('@').unwrap_or((unit, ""));
-    let host = || {
-        std::fs::read_to_string("/proc/sys/kernel/hostname")
-            .map_or(UNKNOWN.into(), |name| name.trim().to_owned())
+    let content = |path: &str| {
+        std::fs::read_to_string(path).map_or(UNKNOWN.to_string(), |text| text.trim().to_owned())
     };
+    let host = || content("/proc/sys/kernel/hostname");
     let (mut result, mut characters) = (String::new(), text.chars().peekable());
     while let Some(character) = characters.next() {
         match characters
@@ -342,9 +327,17 @@ fn with_specifiers(text: &str, unit: &str) -> String {
             None | Some('%') => result.push(character),
             Some('H') => result += &host(),
             Some('l') => result.extend(host().split('.').take(1)),
+            Some('m') => result += &content("/etc/machine-id"),
+            Some('n') => result += &format!("{unit}.service"),
+            Some('j') => result.extend(prefix.rsplit('-').take(1)),
             Some('N') => result += unit,
             Some('p') => result += prefix,
             Some('i') if !instance.is_empty() => result += instance,
+            Some('I') if !instance.is_empty() && !instance.contains(['-', '\\']) => {
+                result += instance
+            }
+            Some('t') => result += "/run",
+            Some('L') => result += "/var/log",
             Some('E') => result += "/etc",
             Some('S') => result += "/var/lib",
             Some(_) => result.push(UNKNOWN),
@@ -410,57 +403,11 @@ pub(super) fn split(text: &str) -> Vec<String> {
     words
 }
 
-/// Parses an environment file. Unlike in a shell, a value runs to the end of its line, and quotes count only at its start.
-pub(super) fn environment(text: &str) -> Variables {
-    let (mut variables, mut rest) = (Variables::new(), text.trim_start());
-    while let Some(line) = rest.lines().next() {
-        let Some((name, _)) = line.split_once('=').filter(|_| !line.starts_with(['#', ';'])) else {
-            rest = rest[line.len()..].trim_start();
-            continue;
-        };
-        let (mut value, mut quote, mut is_bare, mut characters) =
-            (String::new(), None, false, rest[name.len() + 1..].chars());
-        while let Some(character) = characters.next() {
-            match (quote, character) {
-                (Some(open), _) if open == character => quote = None,
-                (None, '\n') => break,
-                (None, '\'' | '"') if !is_bare => quote = Some(character),
-                (None, ' ' | '\t') if !is_bare => {}
-                (Some('"'), '\\')
-                    if !characters.as_str().starts_with(['"', '\\', '`', '$', '\n']) =>
-                {
-                    value.push(character)
-                }
-                (None | Some('"'), '\\') => {
-                    value.extend(characters.next().filter(|next| *next != '\n'))
-                }
-                _ => {
-                    is_bare |= quote.is_none();
-                    value.push(character);
-                }
-            }
-        }
-        if is_variable_name(name.trim_end()) {
-            variables.insert(
-                name.trim_end().to_owned(),
-                if is_bare { value.trim_end().to_owned() } else { value },
-            );
-        }
-        rest = characters.as_str().trim_start();
-    }
-    variables
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs;
 
     use super::*;
-
-    #[test]
-    fn backslash_in_double_quotes_escapes_only_what_it_does_in_a_shell() {
-        assert_eq!(environment(r#"A="/a\b\"c\\d\$e""#)["A"], r#"/a\b"c\d$e"#);
-    }
 
     #[test]
     fn packaged_unit_is_read_with_its_drop_ins_and_environment_files() {

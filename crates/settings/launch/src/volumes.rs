@@ -6,9 +6,6 @@ use config_reader::yaml::Node;
 
 use crate::{field, items, scalar};
 
-/// The programs whose `--volume` is understood.
-const RUNTIMES: [&str; 3] = ["docker", "podman", "nerdctl"];
-
 #[derive(Debug)]
 pub(crate) struct Volumes(Vec<Mount>);
 
@@ -33,28 +30,6 @@ impl Volumes {
             Some(Mount { host, container: text(mount, "mountPath")?.into() })
         };
         Self(items(field(container, "volumeMounts")).iter().filter_map(read).collect())
-    }
-
-    /// Returns the bind mounts of a command such as `docker run`, and `None` if it runs no container.
-    pub(crate) fn of_command(words: &[String]) -> Option<Self> {
-        let program = Path::new(words.first()?);
-        if !RUNTIMES.iter().any(|name| program.ends_with(name)) {
-            return None;
-        }
-        let mut mounts = Vec::new();
-        for pair in words.windows(2) {
-            let value = match pair[0].as_str() {
-                "-v" | "--volume" => &pair[1],
-                word => word.strip_prefix("--volume=").unwrap_or_default(),
-            };
-            // Anything but an absolute path names a volume of the runtime.
-            if let [host, container, ..] = Vec::from_iter(value.split(':'))[..]
-                && host.starts_with('/')
-            {
-                mounts.push(Mount { host: host.into(), container: container.into() });
-            }
-        }
-        Some(Self(mounts))
     }
 
     /// Returns where the host has a path of the container. The innermost mount decides.

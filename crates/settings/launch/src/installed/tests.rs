@@ -45,11 +45,8 @@ fn data_directory_is_the_one_that_the_member_would_open() {
             "[Service]\nWorkingDirectory=/srv\nExecStart=/usr/bin/etcd --config-file DIR/etcd.yml",
             "/srv/relative",
         ),
-        (
-            "[Service]\nExecStart=/usr/bin/docker run -v /srv:/d:rw r/etcd:3 etcd --data-dir /d/a",
-            "/srv/a",
-        ),
-        ("[Service]\nEnvironment=ETCD_DATA_DIR=/srv/a\nExecStart=/opt/wrapper", "/srv/a"),
+        ("[Service]\nExecStart=/usr/bin/ionice -c2 -n 0 /opt/etcd --data-dir /srv/a", "/srv/a"),
+        ("[Service]\nEnvironment=\"ETCD_DATA_DIR=/srv/a b\"\nExecStart=/opt/etcd", "/srv/a b"),
         ("data-dir: /srv/a\n", "/srv/a"),
         ("ETCD_DATA_DIR=/srv/a\n", "/srv/a"),
     ] {
@@ -66,11 +63,25 @@ fn data_directory_is_never_guessed() {
         "[Service]\nExecStart=/usr/bin/docker run -v named:/d r/etcd:3 etcd --data-dir /d",
         "[Service]\nUser=etcd\nExecStart=/usr/bin/etcd --data-dir ${HOME}/data",
         "services:\n  etcd:\n    command: etcd --data-dir /var/lib/etcd\n",
+        "[Service]\nExecStart=/usr/bin/docker run -v /d:/d r/etcd:3 /opt/etcd --data-dir /d",
+        "[Service]\nEnvironment=ETCD_DATA_DIR=/d\nExecStart=/opt/wrapper",
+        "[Service]\nEnvironment=ETCD_DATA_DIR=/d\nExecStart=/opt/etcd %h",
+        "[Service]\nExecStart=/usr/bin/nice /opt/wrapper /opt/etcd --data-dir /d",
+        "[Service]\nExecStart=/bin/sh -c '. /env; /opt/etcd --data-dir /d'",
+        "[Service]\nExecStart=/bin/sh -c '/opt/etcd --data-dir /d*'",
+        "[Service]\nExecStart=/bin/sh -c 'etcd --data-dir /d'",
+        "[Service]\nExecStart=/bin/sh -x '/opt/etcd --data-dir /d'",
+        &POD.replace("command: [etcd,", "command: [/start,"),
+        &POD.replace("command: [etcd,", "args: [/start,"),
+        "#!/bin/sh\nETCD_DATA_DIR=/d\n",
+        "ETCD_DATA_DIR=/d\netcd --data-dir /other\n",
+        "ETCD_DATA_DIR=/d # comment\n",
+        "ETCD_DATA_DIR=/d\nDAEMON_ARGS=$MORE\n",
         "ETCD_NAME=a\n",
         "",
     ] {
         let error = choose(&[text]).err().unwrap();
-        assert!(error.ends_with("pass that as --settings"), "{text}: {error}");
+        assert!(error.ends_with("as --settings"), "{text}: {error}");
     }
 }
 
@@ -101,17 +112,10 @@ fn only_a_direct_start_is_exact_and_only_the_hosts_binary_is_named() {
         ("[Service]\nExecStart=/opt/etcd --data-dir /d", true, binary()),
         ("[Service]\nPrivateTmp=yes\nExecStart=/opt/etcd --data-dir /tmp/d", false, binary()),
         ("[Service]\nRootDirectory=/jail\nExecStart=/opt/etcd --data-dir /d", false, Runs::Unknown),
-        ("[Service]\nExecStart=/bin/sh -c 'A=$(nproc) /opt/etcd --data-dir /d'", true, binary()),
-        ("[Service]\nExecStart=/bin/sh -c '. /env; /opt/etcd --data-dir /d'", false, binary()),
         (
-            "[Service]\nExecStart=/usr/bin/rkt run a -- /opt/etcd --data-dir /d",
-            false,
-            Runs::Unknown,
-        ),
-        (
-            "[Service]\nExecStart=docker run -v /d:/d r/etcd:3 /opt/etcd --data-dir /d",
-            false,
-            image(),
+            "[Service]\nExecStart=/bin/sh -c 'GOMAXPROCS=$(nproc) /opt/etcd --data-dir /d'",
+            true,
+            binary(),
         ),
         (&POD.replace("    command:", "    image: r/etcd:3\n    command:"), true, image()),
         ("ETCD_DATA_DIR=/d\n", false, Runs::Unknown),
@@ -120,15 +124,6 @@ fn only_a_direct_start_is_exact_and_only_the_hosts_binary_is_named() {
         ("[Service]\nExecStartPre=/opt/pre\nExecStart=/opt/etcd --data-dir /d", true, binary()),
         ("[Service]\nExecStartPre=/opt/pre\nExecStart=/opt/etcd", false, binary()),
         ("[Service]\nExecStart=/opt/etcd", true, binary()),
-        ("[Service]\nExecStart=/usr/bin/env etcd --data-dir /d", false, Runs::Unknown),
-        (
-            "[Service]\nExecStart=/bin/sh -x '/opt/etcd --data-dir /d'\nEnvironment=ETCD_DATA_DIR=/d",
-            false,
-            Runs::Unknown,
-        ),
-        ("[Service]\nExecStart=/bin/sh -c '/opt/etcd --data-dir /d --name a*'", false, binary()),
-        ("[Service]\nExecStart=/bin/sh -c 'etcd --data-dir /d'", false, Runs::Unknown),
-        ("[Service]\nExecStart=/bin/sh -c '/opt/etcd --data-dir /d; true'", false, binary()),
         ("[Service]\nEnvironmentFile=-DIR/no\nExecStart=/opt/etcd --data-dir /d", true, binary()),
         (
             "[Service]\nEnvironmentFile=-/run/no/no\nExecStart=/opt/etcd --data-dir /d",

@@ -22,7 +22,7 @@ impl Machine {
     pub(super) fn new(files: &[(&str, &str)]) -> Self {
         let root = tempfile::tempdir().unwrap();
         let host =
-            Host { root: root.path().into(), is_in_pod: false, systemctl_show: Box::new(|_| None) };
+            Host { root: root.path().into(), is_in_pod: false, systemctl: Box::new(|_| None) };
         let machine = Self { host, _root: root };
         for (path, text) in files {
             let (path, text) = (machine.host.path(path), machine.with_root(text));
@@ -39,10 +39,10 @@ impl Machine {
     fn with_systemd(mut self, properties: &str) -> Self {
         fs::create_dir_all(self.host.path("/run/systemd/system")).unwrap();
         let unit =
-            self.with_root(&format!("LoadState=loaded\nFragmentPath=ROOT{OWN}\n{properties}\n"));
-        self.host.systemctl_show = Box::new(move |arguments| {
+            self.with_root(&format!("{properties}\nLoadState=loaded\nFragmentPath=ROOT{OWN}\n"));
+        self.host.systemctl = Box::new(move |arguments| {
             let is_unit = arguments.contains(&"--");
-            Some(if is_unit { unit.clone() } else { "Environment=ETCD_MAX_WALS=9\n".to_owned() })
+            Some(if is_unit { unit.clone() } else { "ETCD_MAX_WALS=9\n".to_owned() })
         });
         self
     }
@@ -54,12 +54,6 @@ impl Machine {
     fn find(&self) -> Result<Installed, NotFound> {
         Installed::find_on(&self.host)
     }
-}
-
-fn exec_start(arguments: &str) -> String {
-    format!(
-        "ExecStart={{ path=/opt/etcd ; argv[]=/opt/etcd {arguments} ; ignore_errors=no ; pid=0 }}"
-    )
 }
 
 #[test]
@@ -109,10 +103,11 @@ fn second_unit_counts_only_if_it_runs_a_member() {
         (&[(OTHER, container), (OTHER_ENABLED, "")], true),
         (&[(TEMPLATE, second), (INSTANCE, &format!("-> {TEMPLATE}"))], true),
         (&[("/opt/etcd-events.service", second), (OTHER, "-> /opt/etcd-events.service")], true),
+        (&[(OTHER, &format!("# unclear \\\n{second}"))], true),
         (&[(TEMPLATE, second)], false),
         (&[(OTHER, container)], false),
         (&[(OTHER, client), (OTHER_ENABLED, "")], false),
-        (&[(OTHER, wrapped), (OTHER_ENABLED, "")], false),
+        (&[(OTHER, wrapped), (OTHER_ENABLED, "")], true),
         (&[(OTHER, proxy)], false),
         (&[("/opt/unit", second), (OTHER, "-> /opt/unit")], false),
         (&[("/etc/systemd/system/other.service", second)], false),
@@ -123,47 +118,71 @@ fn second_unit_counts_only_if_it_runs_a_member() {
 }
 
 #[test]
-fn unit_is_read_as_systemd_has_loaded_it() {
-    let properties = [
-        &exec_start("--name old"),
-        "WorkingDirectory=!/srv",
-        "EnvironmentFiles=ROOT/missing (ignore_errors=yes)",
-        "EnvironmentFiles=ROOT/settings (ignore_errors=no)",
-        "RootDirectory=",
+fn unit_is_read_from_the_files_that_systemd_names() {
+    let files = [
+        (OWN, "[Service]\nEnvironmentFile=ROOT/%p.env\nExecStart=/opt/etcd --name 'a b'"),
+        (ENABLED, ""),
+        ("/main.env", "ETCD_SNAPSHOT_COUNT=7"),
+        ("/elsewhere.conf", "[Service]\nWorkingDirectory=/srv"),
     ];
-    let files = [(OWN, USED), (ENABLED, ""), ("/settings", "ETCD_SNAPSHOT_COUNT=7")];
-    let member = Machine::new(&files).with_systemd(&properties.join("\n")).find().unwrap();
-    assert_eq!(member.config.data_dir, Path::new("/srv/old.etcd"));
+    // As systemd 237 prints them. They must not count.
+    let old = "EnvironmentFile=/other (ignore_errors=no)\nEnvironment=[unprintable]\nBindPaths=[unprintable]";
+    let properties = format!("Id=main.service\nDropInPaths=ROOT/elsewhere.conf\n{old}");
+    let member = Machine::new(&files).with_systemd(&properties).find().unwrap();
+    assert_eq!(member.config.data_dir, Path::new("/srv/a b.etcd"));
     assert_eq!(member.variables["ETCD_SNAPSHOT_COUNT"], "7");
     assert_eq!(member.variables["ETCD_MAX_WALS"], "9");
     assert!(member.is_exact && !member.needs_reload);
 }
 
 #[test]
-fn unit_file_shows_which_spaces_of_the_loaded_command_are_inside_a_word() {
-    let files = [(OWN, "[Service]\nExecStart=/opt/etcd --data-dir '/a b'"), (ENABLED, "")];
-    let member = Machine::new(&files).with_systemd(&exec_start("--data-dir /a b")).find().unwrap();
-    assert_eq!(member.config.data_dir, Path::new("/a b"));
+fn drop_ins_of_a_prefix_count_without_systemd() {
+    let drop_in = "[Service]\nEnvironment=ETCD_DATA_DIR=/srv/%j";
+    let machine = Machine::new(&[
+        ("/etcd-main.service", "[Service]\nExecStart=/opt/etcd"),
+        ("/etcd-.service.d/disk.conf", drop_in),
+    ]);
+    let member = Installed::read_on(&machine.host, &machine.host.path("/etcd-main.service"));
+    assert_eq!(member.unwrap().config.data_dir, Path::new("/srv/main"));
 }
 
 #[test]
-fn reload_is_needed_only_if_it_changes_the_settings() {
-    let unit = "[Service]\nEnvironment=ETCD_MAX_WALS=9\nExecStart=/opt/etcd --data-dir /a";
-    for (loaded, is_changed, expected) in
-        [("/a", "yes", false), ("/old", "yes", true), ("/old", "no", false)]
-    {
-        let command = exec_start(&format!("--data-dir {loaded}"));
-        let machine = Machine::new(&[(OWN, unit), (ENABLED, "")])
-            .with_systemd(&format!("{command}\nNeedDaemonReload={is_changed}"));
-        assert_eq!(machine.find().unwrap().needs_reload, expected, "{loaded} {is_changed}");
+fn changed_unit_needs_a_reload_even_if_a_drop_in_is_gone() {
+    let machine = Machine::new(&[(OWN, USED)])
+        .with_systemd("NeedDaemonReload=yes\nDropInPaths=ROOT/gone.conf");
+    assert!(machine.find().unwrap().needs_reload);
+}
+
+#[test]
+fn unit_is_not_exact_if_systemd_does_not_answer() {
+    let machine = Machine::new(&[(OWN, USED), ("/run/systemd/system/file", "")]);
+    assert!(!machine.find().unwrap().is_exact);
+}
+
+#[test]
+fn lines_that_versions_of_systemd_read_differently_are_refused() {
+    for (more, settings, cause) in [
+        ("", "# old \\\nETCD_NAME=a", "settings, line 1: a comment ends with a backslash"),
+        ("# old \\\nUser=etcd", "", "etcd.service, line 4: a comment ends with a backslash"),
+        ("", "\u{feff}ETCD_NAME=a", "has a BOM before a setting"),
+        (".include /other", "", "etcd.service, line 4: only old versions"),
+        (
+            "",
+            "ETCD_WAL_DIR=\"/a\\b\"",
+            "--wal-dir has a variable, a command, a comment or a backslash",
+        ),
+    ] {
+        let unit = format!("{USED}\nEnvironmentFile=ROOT/settings\n{more}");
+        let error = Machine::new(&[(OWN, &unit), ("/settings", settings)]).find().err().unwrap();
+        assert!(error.to_string().contains(cause), "{error}");
     }
 }
 
 #[test]
 fn file_that_systemd_does_not_use_is_refused_or_not_exact() {
     let hidden = "/lib/systemd/system/etcd.service";
-    let machine = Machine::new(&[(OWN, USED), (hidden, USED), ("/copy/etcd.service", USED)])
-        .with_systemd(&exec_start("--data-dir /loaded"));
+    let machine =
+        Machine::new(&[(OWN, USED), (hidden, USED), ("/copy/etcd.service", USED)]).with_systemd("");
     let read = |path| Installed::read_on(&machine.host, &machine.host.path(path));
     assert!(read(hidden).err().unwrap().to_string().contains("systemd uses"));
     let copy = read("/copy/etcd.service").unwrap();
@@ -172,17 +191,17 @@ fn file_that_systemd_does_not_use_is_refused_or_not_exact() {
 
 #[test]
 fn unit_that_systemd_does_not_know_is_read_from_its_files() {
-    let machine = Machine::new(&[(OWN, USED)])
-        .with_systemd(&format!("LoadState=not-found\n{}", exec_start("--data-dir /loaded")));
+    let machine =
+        Machine::new(&[(OWN, USED)]).with_systemd("LoadState=not-found\nDropInPaths=/missing");
     assert_eq!(machine.find().unwrap().config.data_dir, Path::new("/a"));
 }
 
 #[test]
-fn script_with_the_name_of_the_binary_is_not_exact() {
-    for (program, is_exact) in [("#!/bin/sh", false), ("\x7fELF", true)] {
+fn script_with_the_name_of_the_binary_is_refused() {
+    for (program, is_read) in [("#!/bin/sh", false), ("\x7fELF", true)] {
         let unit = USED.replace("/opt/etcd", "ROOT/etcd");
-        let member = Machine::new(&[(OWN, &unit), ("/etcd", program)]).find().unwrap();
-        assert_eq!(member.is_exact, is_exact, "{program}");
+        let member = Machine::new(&[(OWN, &unit), ("/etcd", program)]).find();
+        assert_eq!(member.is_ok(), is_read, "{program}");
     }
 }
 
