@@ -16,7 +16,6 @@
 
 mod check;
 mod commands;
-mod environment_file;
 mod folder;
 mod issue;
 mod party;

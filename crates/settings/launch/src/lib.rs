@@ -188,7 +188,7 @@ impl Launch {
     }
 
     /// Adds an environment file without its unit.
-    pub fn add_environment_file(&mut self, file: &EnvironmentFile) {
+    fn add_environment_file(&mut self, file: &EnvironmentFile) {
         if let Some(line) = file.foreign_line() {
             let reason = format!(
                 "line {line} is not NAME=VALUE, and the file is no unit, manifest or configuration file. Scripts and files of Docker \
@@ -204,6 +204,11 @@ impl Launch {
             self.notes.push((Outcome::Unchecked, reason.to_owned()));
         }
         self.note_mentions(file.text());
+        self.add_variables(file);
+    }
+
+    /// Adds the variables of an environment file, and the flags that they hold.
+    pub fn add_variables(&mut self, file: &EnvironmentFile) {
         self.variables = file.for_any_reader();
         let mut flags = Vec::new();
         for (name, value) in self.variables.clone() {

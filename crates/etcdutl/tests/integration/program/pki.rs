@@ -55,3 +55,23 @@ fn check_reads_a_proxy_as_a_server_and_as_a_client() {
         assert!(code == expected_code && out.contains(expected), "{more}: {out}{errors}");
     }
 }
+
+#[test]
+fn settings_file_is_rewritten_only_if_the_member_can_start_with_the_result() {
+    let folder = cluster();
+    let file = folder.path().join("etcd.conf");
+    let own = "ETCD_NAME=a\nETCD_INITIAL_ADVERTISE_PEER_URLS=https://127.0.0.1:2380\nETCD_RUNTIME_CONFIG_FILE=/elsewhere\n";
+    for (more, refusal) in [
+        ("", ""),
+        ("ETCD_LISTEN_CLIENT_URLS=https://127.0.0.1:2379\n", ""),
+        ("ETCD_DISCOVERY_SRV=example.invalid\n", "would not start"),
+        ("DAEMON_ARGS='--initial-cluster a=https://127.0.0.1:2380'\n", "also given as a flag"),
+        ("# old \\\n", "a comment ends with a backslash"),
+    ] {
+        let old = format!("{own}{more}");
+        fs::write(&file, &old).unwrap();
+        let (code, _, errors) = etcdutl(&folder, "pki update-settings p etcd.conf");
+        assert!((code == 0) == refusal.is_empty() && errors.contains(refusal), "{more}: {errors}");
+        assert_eq!(fs::read_to_string(&file).unwrap() != old, code == 0, "{more}");
+    }
+}

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use address::Url;
+use launch::{EnvironmentFile, Launch};
 
 use super::{LOOPBACK_HOSTS, Pki, checked_host};
-use crate::environment_file::EnvironmentFile;
 use crate::renew_files::stage;
 use crate::settings::{self, PEER_URLS};
 use crate::state::{FORMAT_WITH_AUTO_JOIN, ROOT_CERTIFICATE};
@@ -95,13 +95,15 @@ impl Pki {
             let own = format!("{}/etcd.env", self.holder(&name)?.folder(&name));
             let path = self.folder.root.join(&own);
             if path.exists() {
-                let mut file = EnvironmentFile::read(&path)?;
+                let old = read(&path)?;
+                let mut file = old.clone();
                 self.update_addresses(&mut file, &path, update)?;
+                check_change(&old, &file, &path)?;
                 self.folder.write(own, file.text());
             }
         }
         for path in files {
-            let old = EnvironmentFile::read(path)?;
+            let old = read(path)?;
             let mut file = old.clone();
             self.update_addresses(&mut file, path, update)?;
             if update.turns_on_auto_join {
@@ -112,6 +114,7 @@ impl Pki {
                 }
             }
             if file != old {
+                check_change(&old, &file, path)?;
                 let target = path.canonicalize().map_err(io_error("open", path))?;
                 let new = stage(&target, file.text().as_bytes())
                     .map_err(io_error("nothing was changed: write beside", path))?;
@@ -179,6 +182,42 @@ impl Pki {
         }
         Ok(name)
     }
+}
+
+/// Refuses a value with several lines, because a change could delete the settings that a missing quote has joined to it.
+fn read(path: &Path) -> Result<EnvironmentFile, Error> {
+    let text = std::fs::read_to_string(path).map_err(io_error("read", path))?;
+    let file = EnvironmentFile::parse(&text);
+    if let Some(name) = file.continued_variable() {
+        return refuse(format!("{}: write the value of {name} on one line", path.display()));
+    }
+    Ok(file)
+}
+
+/// Refuses a change that the member might not get, or with which it would not start, such as a list of members beside
+/// `ETCD_DISCOVERY_SRV`. A file may be valid only together with its unit, so an error that it had before does not count.
+fn check_change(old: &EnvironmentFile, new: &EnvironmentFile, path: &Path) -> Result<(), Error> {
+    let place = path.display();
+    if let Some(cause) = new.unclear() {
+        return refuse(format!("nothing was changed: {place}, {cause}"));
+    }
+    match start_error(new) {
+        Some(why) if start_error(old).as_ref() != Some(&why) => refuse(format!(
+            "nothing was changed, because the member would not start with the new {place}: {why}. Correct that file, or leave it out"
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Returns why a member would refuse these settings.
+fn start_error(file: &EnvironmentFile) -> Option<String> {
+    let mut launch = Launch::default();
+    launch.add_variables(file);
+    launch.drop_unknown();
+    // That file is on the member's machine.
+    launch.variables.remove("ETCD_RUNTIME_CONFIG_FILE");
+    launch.arguments.retain(|word| !word.starts_with("--runtime-config-file="));
+    launch.read_settings(Path::to_path_buf).err().map(|stop| stop.to_string())
 }
 
 /// Compares two lists with commas, in any order.
