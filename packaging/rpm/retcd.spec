@@ -97,14 +97,6 @@ if { [ -e /usr/bin/etcd ] || [ -e /etc/etcd/etcd.conf ]; } && ! grep -qs '^# Mai
 fi
 
 %post
-# The operator's own etcd.service may run an etcd from elsewhere.
-uses_package() {
-    pid=$(systemctl show --property MainPID etcd.service)
-    { systemctl show --property ExecStart etcd.service; readlink "/proc/${pid#*=}/exe"; } | grep -Eq '(^|[= ])(/usr)?/bin/etcd\b' && return
-    echo "retcd: etcd.service does not run /usr/bin/etcd, so it is left as it is." >&2
-    return 1
-}
-
 if [ -e /var/lib/retcd.keep-settings ]; then
     if grep -qs '^# Maintenance, on in new' /etc/etcd/etcd.conf; then
         sed -i '/^# Maintenance, on in new/,/^$/ s/^ETCD_/#&/' /etc/etcd/etcd.conf
@@ -122,21 +114,13 @@ if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
     # Does not wait for the member, which may wait for a quorum. try-restart would skip such a member.
     [ "$1" = 1 ] || case $(systemctl is-active etcd.service) in
-        active | activating) ! uses_package || systemctl --no-block restart etcd.service ;;
+        active | activating) ! sh /usr/share/retcd/uses-package || systemctl --no-block restart etcd.service ;;
     esac
 fi
 
 # The service stays enabled, for a package that replaces this one.
 %preun
-# The operator's own etcd.service may run an etcd from elsewhere.
-uses_package() {
-    pid=$(systemctl show --property MainPID etcd.service)
-    { systemctl show --property ExecStart etcd.service; readlink "/proc/${pid#*=}/exe"; } | grep -Eq '(^|[= ])(/usr)?/bin/etcd\b' && return
-    echo "retcd: etcd.service does not run /usr/bin/etcd, so it is left as it is." >&2
-    return 1
-}
-
-if [ "$1" = 0 ] && [ -d /run/systemd/system ] && uses_package; then
+if [ "$1" = 0 ] && [ -d /run/systemd/system ] && sh /usr/share/retcd/uses-package; then
     systemctl stop etcd.service
 fi
 # rpm keeps a directory with data, but would delete a symbolic link to it.

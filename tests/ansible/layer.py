@@ -115,7 +115,7 @@ def add_rpms(root: Path) -> None:
     image.link_programs(work / "files", "/packages/bin", image.PROGRAMS)
     for source, path in [("etcd.service", "usr/lib/systemd/system/etcd.service"), ("etcd.env", "etc/etcd/etcd.conf")]:
         write(work / "files" / path, (ROOT / "packaging" / source).read_text())
-    (work / "files/usr/share/retcd").mkdir(parents=True)
+    write(work / "files/usr/share/retcd/uses-package", (ROOT / "packaging/uses-package").read_text())
     template = (ROOT / "packaging/rpm/retcd.spec").read_text().replace("@GZIP_LEVEL@", "1").replace("-type f", "! -type d")
     specs = [BASE_SPEC]
     for version in image.versions()[1:]:

@@ -103,6 +103,7 @@ def add_retcd(root: Path, tree: Path, programs: Path) -> None:
     for source, path in [
         ("etcd.service", "usr/lib/systemd/system/etcd.service"),
         ("etcd.service", "usr/share/retcd/etcd.service"),
+        ("uses-package", "usr/share/retcd/uses-package"),
         ("chart/alerts.yaml", "usr/share/retcd/alerts.yaml"),
         ("chart/dashboard.json", "usr/share/retcd/dashboard.json"),
         ("../CHANGELOG.md", "usr/share/retcd/CHANGELOG.md"),

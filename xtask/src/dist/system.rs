@@ -26,6 +26,10 @@ pub(super) fn install(packages: &Packages<'_>, folder: &Path) -> Result<()> {
     }
     let unit = "usr/lib/systemd/system/etcd.service";
     tools::copy(&root.join("packaging/etcd.service"), &folder.join(unit))?;
+    tools::copy(
+        &root.join("packaging/uses-package"),
+        &folder.join("usr/share/retcd/uses-package"),
+    )?;
     for name in MONITORING {
         tools::copy(
             &root.join("packaging/chart").join(name),
