@@ -154,13 +154,9 @@ pub enum Input {
     EndQuarantine,
     /// As leader, avoid relying on these members. See [`Core::set_unfit`].
     Unfit(BTreeSet<NodeId>),
-    /// As leader, send a snapshot to a member whose state machine is damaged, unless any snapshot is on its way.
-    Repair {
-        /// The member.
-        to: NodeId,
-        /// Whether it installs the snapshot beneath its log, and so gets entries meanwhile. If not, see [`Core::repair`].
-        keeps_log: bool,
-    },
+    /// As leader, send a snapshot to a member whose state machine is damaged, unless any snapshot is on its way. The member installs it
+    /// beneath its log, and so gets entries meanwhile.
+    Repair(NodeId),
     /// A message to that member was lost.
     Unreachable(NodeId),
     /// No byte of this forwarded proposal has left this member, and none will.
@@ -428,9 +424,8 @@ impl Replica {
             Input::Quarantine => self.core.quarantine(),
             Input::EndQuarantine => self.core.end_quarantine(),
             Input::Unfit(members) => self.core.set_unfit(&members),
-            Input::Repair { .. } if !self.transfers.is_empty() || !self.core.is_leader() => {}
-            Input::Repair { to, keeps_log: false } => self.core.repair(to),
-            Input::Repair { to, keeps_log: true } => {
+            Input::Repair(_) if !self.transfers.is_empty() || !self.core.is_leader() => {}
+            Input::Repair(to) => {
                 self.transfers.insert(to, 1);
                 let (from, term, body) =
                     (self.core.id(), self.core.term(), Body::Snapshot(Box::default()));

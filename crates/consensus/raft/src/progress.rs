@@ -80,19 +80,6 @@ pub struct Progress {
     pub is_learner: bool,
     /// See [`Core::set_unfit`](crate::Core::set_unfit).
     pub is_unfit: bool,
-    /// Set in [`ProgressState::Snapshot`] if the snapshot is a [repair](crate::Core::repair).
-    pub(crate) repair: Option<Repair>,
-}
-
-/// A snapshot for a follower that lacks no entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Repair {
-    /// The entry that the leader must apply before it sends the snapshot; `None` once it is sent.
-    pub(crate) awaited: Option<LogIndex>,
-    /// The commit index at the last tick.
-    pub(crate) commit: LogIndex,
-    /// Ticks for which entries have waited without any commit.
-    pub(crate) stalled_ticks: u32,
 }
 
 impl Progress {
@@ -115,7 +102,6 @@ impl Progress {
             inflights,
             is_learner,
             is_unfit: false,
-            repair: None,
         }
     }
 
@@ -146,8 +132,6 @@ impl Progress {
             // Appends in flight may be lost, so entries that are not acknowledged count as missing.
             ProgressState::Replicate => self.match_index,
             ProgressState::Probe => self.next.prev(),
-            // A repair can be abandoned.
-            ProgressState::Snapshot if self.repair.is_some() => self.match_index,
             ProgressState::Snapshot => self.match_index.max(self.pending_snapshot),
         }
     }
@@ -179,7 +163,6 @@ impl Progress {
         self.append_paused = false;
         self.was_probed = false;
         self.pending_snapshot = LogIndex::ZERO;
-        self.repair = self.repair.filter(|_| state == ProgressState::Snapshot);
         self.state = state;
         self.inflights.clear();
     }

@@ -65,7 +65,7 @@ impl Sample {
 
 /// Returns whether a member may start a defragmentation of its own. A damaged file stays as it is, for diagnosis.
 pub fn may_start(own: &MemberStatus) -> bool {
-    !own.is_defragmenting && !own.has_wrong_data() && !own.has_damaged_pages
+    !own.is_defragmenting && !own.has_wrong_data()
 }
 
 /// Returns whether a member may clear its own NOSPACE alarm. No other member knows these facts.

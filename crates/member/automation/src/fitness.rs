@@ -97,8 +97,7 @@ impl MemberStatus {
     pub(crate) fn data_objection(&self) -> Option<&'static str> {
         first([
             (self.is_quarantined, "it is quarantined"),
-            (self.is_damaged || self.has_damaged_pages, "its database is damaged"),
-            (self.is_suspect, "its data differs from that of another member"),
+            (self.is_damaged, "its database is damaged"),
         ])
     }
 }

@@ -11,11 +11,11 @@ pub const STATUS_PATH: &str = "/retcd/status";
 
 /// The status of a member. It contains no key or user names, because the peer port has no authentication.
 ///
-/// Members of different releases exchange it as JSON: add fields, and never change one.
+/// Members of different releases exchange it as JSON: add fields, and change none that the previous release reads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberStatus {
-    /// The member's ID, because its address may lead to another one. Earlier releases send none.
+    /// The member's ID, because its address may lead to another one.
     pub member_id: Option<u64>,
     /// Its `--initial-cluster-token`.
     pub token: String,
@@ -41,14 +41,9 @@ pub struct MemberStatus {
     /// Its last comparison found a voter with another hash.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_mismatch: bool,
-    /// Its database has malformed pages. Only release 0.1.0 sets this and the next field.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub has_damaged_pages: bool,
-    /// Its hash differs from that of a member that is more likely to be right.
-    pub is_suspect: bool,
     /// It asks the leader for a copy of the database.
     pub wants_repair: bool,
-    /// It installs that copy beneath its log, so it takes entries meanwhile. Release 0.1.0 does not.
+    /// Always true. Only a leader of 0.5 reads it: without it, that leader withholds entries during the repair.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_log: bool,
     /// It has taken the place of a voter, and its `--auto-join-replace-interval` has not passed yet.
@@ -61,9 +56,9 @@ pub struct MemberStatus {
     pub is_backing_up: bool,
     /// The member archives its applied entries.
     pub is_archiving: bool,
-    /// The index and the id of the full backup that its log follows. Earlier releases send none.
+    /// The index and the id of the full backup that its log follows.
     pub log_backup: Option<(u64, ChainId)>,
-    /// The marker of the store into which it archives. Earlier releases send none.
+    /// The marker of the store into which it archives.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreId>,
     /// The ids that the member puts into its backups; none if it takes no backups.
@@ -75,7 +70,7 @@ pub struct MemberStatus {
     /// Its account of the chains that it has written. Releases before 0.6 send none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub written: Option<Written>,
-    /// Its retention and encryption, if it takes backups. Earlier releases send none.
+    /// Its retention and encryption, if it takes backups.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_policy: Option<Policy>,
     /// The member's data is damaged, so it does not serve, lead or take backups.
@@ -107,7 +102,7 @@ pub struct MemberStatus {
     /// The member's pod was deleted. It stops as soon as [the quorum allows](crate::pre_stop).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_leaving: bool,
-    /// The member has not begun to serve clients. Releases before 0.5 do not tell.
+    /// The member has not begun to serve clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_starting: bool,
     /// The record of the recovery or restore that has made this member a new cluster.
@@ -118,15 +113,14 @@ pub struct MemberStatus {
     pub origin: Option<Box<Record>>,
 }
 
-/// Whether a database is independent of those of the other members. The names are those that release 0.1.0 reads.
+/// Whether a database is independent of those of the other members.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Provenance {
-    /// It is [unconfirmed](backend::Reader::is_unconfirmed), or the member's release does not tell.
+    /// It is [unconfirmed](backend::Reader::is_unconfirmed).
     #[default]
     Unverified,
     /// The member has written all of it, or all members have had its hash.
-    #[serde(alias = "log")]
     Confirmed,
 }
 
@@ -147,7 +141,7 @@ impl Provenance {
 pub enum PeerStatus {
     /// Its status.
     Known(MemberStatus),
-    /// The member runs etcd or an older retcd, which have no status.
+    /// The member runs etcd, which has no status.
     Unsupported,
     /// There was no response, or one from another member or cluster.
     Unreachable,

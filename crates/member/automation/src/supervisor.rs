@@ -71,8 +71,8 @@ pub enum Action {
     Promote(u64),
     /// Transfer leadership to a member with this higher priority. Report a failure with [`Supervisor::transfer_failed`].
     Prefer(u64, u32),
-    /// Send the database to a member that asks for it, with [`MemberStatus::keeps_log`].
-    Repair(u64, bool),
+    /// Send the database to a member that asks for it.
+    Repair(u64),
     /// Log why an action for a member is not taken. The same reason is not given twice in a row.
     Withheld(Withheld, u64, &'static str),
 }
@@ -210,7 +210,7 @@ impl Supervisor {
         })
     }
 
-    /// Sends the database to the requester whose backoff ends first, unless this leader is unfit or the quorum needs that member.
+    /// Sends the database to the requester whose backoff ends first, unless this leader is unfit.
     fn repair(&mut self, facts: &Facts, others: &[Candidate], now: Duration) -> Option<Action> {
         // A member that does not respond may still need its repair, so it keeps its backoff.
         let may_want_repair =
@@ -220,15 +220,9 @@ impl Supervisor {
             .retain(|id, _| others.iter().any(|other| other.id == *id && may_want_repair(other)));
 
         let requester = self.next_requester(others)?;
-        let keeps_log = requester.status.known()?.keeps_log;
         let own =
             self.candidate(facts, self.settings.member_id, PeerStatus::Known(facts.own.clone()))?;
         if let Some(reason) = own.objection(Duty::BeCopied) {
-            return self.withhold(Withheld::Repair, requester.id, reason);
-        }
-        // A member that does not keep its log gets no entries during its repair.
-        if !keeps_log && !self.has_quorum_without(requester.id, facts, others) {
-            let reason = "it has no quorum without that member";
             return self.withhold(Withheld::Repair, requester.id, reason);
         }
 
@@ -239,7 +233,7 @@ impl Supervisor {
         }
         backoff.until = now.saturating_add(period.saturating_mul(1 << backoff.doublings));
         backoff.doublings = REPAIR_DOUBLINGS_MAX.min(backoff.doublings + 1);
-        Some(Action::Repair(requester.id, keeps_log))
+        Some(Action::Repair(requester.id))
     }
 
     /// Returns the member that asks for a repair, and whose backoff ends first.
@@ -248,22 +242,6 @@ impl Supervisor {
             |other: &&Candidate| other.status.known().is_some_and(|status| status.wants_repair);
         let backoff_end = |other: &&Candidate| Some(self.term.repairs.get(&other.id)?.until);
         others.iter().filter(asks).min_by_key(backoff_end)
-    }
-
-    /// Returns whether this leader and the other voters that keep up are a majority without `member`.
-    fn has_quorum_without(&self, member: u64, facts: &Facts, others: &[Candidate]) -> bool {
-        let mut voters = 0;
-        let mut remaining = 0;
-        for voter in facts.members.iter().filter(|row| !row.is_learner) {
-            let keeps_up = others
-                .iter()
-                .any(|other| other.id == voter.id && other.is_connected && other.lag == 0);
-            voters += 1;
-            if voter.id == self.settings.member_id || (voter.id != member && keeps_up) {
-                remaining += 1;
-            }
-        }
-        remaining > voters / 2
     }
 
     fn promote(&mut self, facts: &Facts, learners: &[Candidate], now: Duration) -> Vec<Action> {

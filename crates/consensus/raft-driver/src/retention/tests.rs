@@ -650,7 +650,7 @@ fn only_the_follower_that_missed_a_write_lacks_entries() {
 fn only_the_leader_repairs_and_one_member_at_a_time() {
     let mut group = Group::new();
     for (from, to) in [(2, 3), (LEADER, 2), (LEADER, 3)] {
-        group.take_input(from, Input::Repair { to: NodeId(to), keeps_log: true });
+        group.take_input(from, Input::Repair(NodeId(to)));
     }
     let sent: Vec<_> =
         group.requested_snapshots.iter().map(|sent| (sent.from.0, sent.to.0)).collect();

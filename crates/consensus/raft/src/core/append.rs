@@ -172,7 +172,6 @@ impl<S: Storage> Core<S> {
         };
         match progress.state {
             ProgressState::Probe => progress.become_replicate(),
-            ProgressState::Snapshot if progress.repair.is_some() => {}
             // It does not matter which snapshot the follower installed, or who sent it, as long as our log continues after it.
             ProgressState::Snapshot if progress.match_index.next() >= resumes_from => {
                 trace!(

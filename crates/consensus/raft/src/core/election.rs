@@ -150,7 +150,6 @@ impl<S: Storage> Core<S> {
             self.transferee = NodeId::NONE;
         }
         self.yield_if_quarantined();
-        self.tick_repairs();
         if self.role == Role::Leader && self.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.heartbeat_elapsed = 0;
             for progress in self.tracker.progress.values_mut() {

@@ -16,7 +16,6 @@
 //! | `thrifty` | deferring appends to followers outside the quorum |
 //! | `fetch` | replicating entries that are only on the disk |
 //! | `snapshot` | snapshots for followers that are too far behind |
-//! | `repair` | snapshots for followers whose state machine is damaged |
 //! | `read` | linearizable reads |
 //! | `membership` | configuration changes, bootstrap |
 //! | `transfer` | leadership transfer |
@@ -51,7 +50,6 @@ mod propose;
 mod quarantine;
 mod read;
 mod ready;
-mod repair;
 mod slow_disk;
 mod snapshot;
 mod terms;

@@ -251,19 +251,6 @@ fn quarantined_member_campaigns_after_it_has_refused_a_shorter_log() {
 }
 
 #[test]
-fn repair_is_abandoned_when_the_quorum_needs_the_follower() {
-    let mut core = leader();
-    core.config.check_quorum = false;
-    receive(&mut core, 2, 2, Body::AppendResponse { index: LogIndex(9), rejection: None });
-    core.repair(NodeId(2));
-    let state = |core: &Core<MemoryStorage>| core.tracker.progress[&NodeId(2)].state;
-    assert_eq!(state(&core), crate::ProgressState::Snapshot);
-    (0..21).for_each(|_| core.tick());
-    assert_eq!(state(&core), crate::ProgressState::Probe);
-    assert!(!core.messages.iter().any(|sent| matches!(sent.body, Body::Snapshot(_))));
-}
-
-#[test]
 fn quarantined_leader_tries_each_voter_and_then_steps_down() {
     let mut core = leader();
     core.config.check_quorum = false;
@@ -405,23 +392,6 @@ fn many_entries_survive_the_completion_of_an_earlier_write() {
     core.storage_mut().append(first.entries);
     core.persisted(first.done);
     assert_eq!(core.ready().append.unwrap().entries.len(), 10_000);
-}
-
-#[test]
-fn repair_sends_the_applied_state_and_outlasts_an_idle_cluster() {
-    let mut core = leader();
-    core.config.check_quorum = false;
-    core.repair(NodeId(2));
-    persist(&mut core);
-    receive(&mut core, 3, 2, Body::AppendResponse { index: LogIndex(10), rejection: None });
-    let applied = core.ready().apply.unwrap().done;
-    core.applied(applied);
-    (0..50).for_each(|_| core.tick());
-    let mut expected = snapshot(10, &[1, 2, 3]);
-    expected.metadata.term = Term(2);
-    let expected = Body::Snapshot(Box::new(expected));
-    assert_eq!(core.messages.iter().filter(|sent| sent.body == expected).count(), 1);
-    assert_eq!(core.tracker.progress[&NodeId(2)].state, crate::ProgressState::Snapshot);
 }
 
 #[test]

@@ -69,7 +69,6 @@ fn one_bad_sample_starts_the_period_again_and_a_lasting_fault_prevents_the_trans
         |voter| status(voter).leader_priority = 5,
         |voter| status(voter).is_quarantined = true,
         |voter| status(voter).is_damaged = true,
-        |voter| status(voter).is_suspect = true,
         |voter| status(voter).is_stopping = true,
         |voter| status(voter).is_defragmenting = true,
         |voter| status(voter).is_fit_to_lead = false,

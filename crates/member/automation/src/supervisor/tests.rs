@@ -36,8 +36,8 @@ impl Leader {
         Self { supervisor, facts, statuses: statuses.collect() }
     }
 
-    fn set_request(&mut self, member: u64, keeps_log: bool) {
-        let status = MemberStatus { wants_repair: true, keeps_log, ..MemberStatus::default() };
+    fn set_request(&mut self, member: u64) {
+        let status = MemberStatus { wants_repair: true, ..MemberStatus::default() };
         self.statuses.insert(member, PeerStatus::Known(status));
     }
 
@@ -47,63 +47,41 @@ impl Leader {
         self.supervisor.observe(&self.facts, now);
         let statuses = self.statuses.clone().into_iter().collect();
         self.supervisor.decide(&self.facts, statuses, now).into_iter().find_map(|action| {
-            if let Action::Repair(member, _) = action { Some(member) } else { None }
+            if let Action::Repair(member) = action { Some(member) } else { None }
         })
     }
 }
 
 #[test]
-fn member_that_drops_its_log_is_repaired_only_while_the_others_are_a_quorum() {
-    let lags: fn(&mut Facts) = |facts| facts.match_indexes.extend([(3, COMMIT - 1)]);
-    let is_cut: fn(&mut Facts) = |facts| facts.own.connected_members.retain(|id| *id != 3);
-    let is_learner: fn(&mut Facts) = |facts| facts.members[2].is_learner = true;
-    let keeps_up: fn(&mut Facts) = |_| {};
-    // The number of members, the state of the third, and whether the second is repaired.
-    for (number, (members, third, is_repaired)) in [
-        (2, keeps_up, false),
-        (3, keeps_up, true),
-        (3, lags, false),
-        (3, is_cut, false),
-        (3, is_learner, false),
-        (4, lags, false),
-        (5, lags, true),
-    ]
-    .into_iter()
-    .enumerate()
-    {
-        for keeps_log in [false, true] {
-            let mut leader = Leader::new(members);
-            third(&mut leader.facts);
-            leader.set_request(2, keeps_log);
-            let expected = (is_repaired || keeps_log).then_some(2);
-            assert_eq!(leader.repaired(0), expected, "case {number}, {keeps_log}");
-        }
-    }
+fn member_is_repaired_even_if_the_quorum_needs_it() {
+    let mut leader = Leader::new(2);
+    leader.set_request(2);
+    assert_eq!(leader.repaired(0), Some(2));
 }
 
 #[test]
 fn pause_between_repairs_doubles_until_the_member_stops_asking() {
     let mut leader = Leader::new(3);
-    leader.set_request(2, true);
+    leader.set_request(2);
     let times = Vec::from_iter((0..100).filter(|seconds| leader.repaired(*seconds).is_some()));
     assert_eq!(times, [0, 10, 30, 70]);
 
     // Silence does not end the backoff.
     leader.statuses.insert(2, PeerStatus::Unreachable);
     assert_eq!(leader.repaired(100), None);
-    leader.set_request(2, true);
+    leader.set_request(2);
     assert_eq!(leader.repaired(101), None);
 
     leader.statuses.insert(2, PeerStatus::Known(MemberStatus::default()));
     assert_eq!(leader.repaired(102), None);
-    leader.set_request(2, true);
+    leader.set_request(2);
     assert_eq!(leader.repaired(103), Some(2));
 }
 
 #[test]
 fn member_whose_repairs_fail_does_not_hold_up_another() {
     let mut leader = Leader::new(3);
-    leader.set_request(2, true);
-    leader.set_request(3, true);
+    leader.set_request(2);
+    leader.set_request(3);
     assert_eq!([0, 1, 2].map(|seconds| leader.repaired(seconds)), [Some(2), Some(3), None]);
 }

@@ -14,7 +14,6 @@ use super::Server;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Jobs {
     pub(crate) wants_repair: bool,
-    pub(crate) keeps_log: bool,
     pub(crate) is_recent_replacement: bool,
     pub(crate) wants_defrag: bool,
     pub(crate) is_backing_up: bool,
@@ -72,7 +71,7 @@ impl Server {
             stable_members: members().filter(is_stable).collect(),
             flapping_members: members().filter(is_flapping).collect(),
             wants_repair: jobs.wants_repair,
-            keeps_log: jobs.keeps_log,
+            keeps_log: true,
             is_recent_replacement: jobs.is_recent_replacement,
             wants_defrag: jobs.wants_defrag,
             is_backing_up: jobs.is_backing_up,
@@ -88,9 +87,6 @@ impl Server {
             backup_policy: jobs.backup_policy,
             is_fit_to_lead: jobs.is_fit_to_lead,
             moved_leader_term: jobs.moved_leader_term,
-            // Only release 0.1.0 sets these.
-            has_damaged_pages: false,
-            is_suspect: false,
         }
     }
 }

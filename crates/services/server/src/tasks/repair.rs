@@ -107,7 +107,7 @@ async fn follow_up(server: &Server, damage: &Damage, next_repair: Instant) {
             && obstacle.is_none()
             && (has_asked || (has_leader && statuses.iter().any(|(_, status)| is_source(status))));
         if asks != has_asked {
-            server.jobs.send_modify(|jobs| (jobs.wants_repair, jobs.keeps_log) = (asks, true));
+            server.jobs.send_modify(|jobs| jobs.wants_repair = asks);
         }
         let has_obstacle = obstacle.is_some();
         let is_due =

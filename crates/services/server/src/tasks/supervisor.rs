@@ -102,9 +102,9 @@ async fn carry_out(server: &Server, action: Action, supervisor: &mut Supervisor,
                 tracing::warn!(%member_id, %error, ?pause, "failed to transfer leadership to a member with a higher priority");
             }
         }
-        Action::Repair(id, keeps_log) => {
+        Action::Repair(id) => {
             tracing::info!(member_id = %NodeId(id), "repairing a damaged member with a database snapshot");
-            tell_raft(Input::Repair { to: NodeId(id), keeps_log });
+            tell_raft(Input::Repair(NodeId(id)));
         }
         Action::Withheld(action, id, reason) => {
             let message = match action {

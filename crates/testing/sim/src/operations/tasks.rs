@@ -59,8 +59,6 @@ impl World {
             wants_repair: volume.finding.is_some_and(|cause| {
                 repair::objection(cause, self.auto_repair, self.now < member.next_repair).is_none()
             }),
-            // The others ask as release 0.1.0 does.
-            keeps_log: at != 1,
             is_recent_replacement: self.now < member.is_replacement_until,
             is_quarantined: volume.finding.is_some(),
             learner_serves_reads: host.serves_reads,
@@ -153,9 +151,9 @@ impl World {
                 self.mark(at, Mark::Preferred);
                 self.input(at, Input::TransferLeader(NodeId(to)))?;
             }
-            Action::Repair(id, keeps_log) => {
+            Action::Repair(id) => {
                 self.note(at, "repair", id);
-                self.input(at, Input::Repair { to: NodeId(id), keeps_log })?;
+                self.input(at, Input::Repair(NodeId(id)))?;
             }
             Action::Withheld(_, id, reason) => self.note(at, reason, id),
         }

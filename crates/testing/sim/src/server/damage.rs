@@ -221,7 +221,7 @@ impl World {
         for leader in
             leaders.filter(|live| !live.is_quarantined() && live.backend.damage().is_none())
         {
-            leader.push_raft_input(raft_driver::Input::Repair { to, keeps_log: true }, env);
+            leader.push_raft_input(raft_driver::Input::Repair(to), env);
         }
         Ok(())
     }
