@@ -1,20 +1,9 @@
 //! Promotions of learners that other members forward to the leader.
 //!
-//! With authentication on, a promotion needs the token of a user with the root role in `Authorization`, as in etcd. Two kinds of
-//! authorized promotions have no such token:
-//!
-//! - The client used a certificate, or a token that only the forwarding member knows.
-//! - The forwarding member runs an earlier release of retcd, which sends no token.
-//!
-//! So before the leader refuses, it sends `GET /members/promote/ID/forwarded` to the peer URLs of the other members:
-//!
-//! | Response | From | Promotion |
-//! | --- | --- | --- |
-//! | 200 | a member that is forwarding this promotion for an authorized client | allowed |
-//! | 404 | an earlier release, which has no such path | allowed if it has no token |
-//! | 403, 405, none | any other retcd member, etcd, a member that is down | refused |
-//!
-//! The check is therefore complete only when no member runs an earlier release.
+//! With authentication on, a promotion needs the token of a user with the root role in `Authorization`, as in etcd. A client may have
+//! used a certificate instead, or a token that only the forwarding member knows. So before the leader refuses, it sends
+//! `GET /members/promote/ID/forwarded` to the peer URLs of the other members. It allows the promotion if one of them confirms that it is
+//! forwarding this promotion for an authorized client.
 //!
 //! Upstream: `server/etcdserver/api/etcdhttp/peer.go` (3.5.37). Differs: etcd refuses with 500 and without a reason.
 
@@ -27,7 +16,7 @@ use axum::http::{Extensions, HeaderMap, HeaderValue, Method, StatusCode, header}
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use peer::{CallError, MemberRow, answers};
+use peer::{CallError, MemberRow};
 use tonic::metadata::MetadataMap;
 
 use super::{error, list, method_not_allowed};
@@ -36,7 +25,7 @@ use crate::grpc;
 use crate::ops::membership::{self, MembershipError};
 use crate::state::{Refusal, Server};
 
-/// Timeout for a request to another member. Two of them fit in the request timeout of the forwarding member, which is at least 5 s.
+/// Timeout for a request to another member. It is well within the request timeout of the forwarding member, which is at least 5 s.
 const ASK_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The body with which a member confirms that it is forwarding a promotion.
 const FORWARDED: &str = "forwarded\n";
@@ -115,12 +104,12 @@ async fn authorize(server: &Server, id: u64, headers: &HeaderMap) -> Result<(), 
     if server.forwarded_promotions.contains(id) {
         return Ok(());
     }
-    let (known, has_token) = (server.cluster.get(), credentials.token().is_some());
+    let known = server.cluster.get();
     let mut responses = FuturesUnordered::new();
     let own = server.local.member_id.0;
     for member in known.membership.members().filter(|member| member.id != own) {
         for url in &member.peer_urls {
-            responses.push(may_have_forwarded(server, url, id, has_token));
+            responses.push(confirms_forwarding(server, url, id));
         }
     }
     while let Some(response) = responses.next().await {
@@ -134,22 +123,13 @@ async fn authorize(server: &Server, id: u64, headers: &HeaderMap) -> Result<(), 
 }
 
 /// Asks the member at this URL. The status alone is not enough: a reverse proxy may respond for a member that is down.
-async fn may_have_forwarded(
-    server: &Server,
-    url: &str,
-    id: u64,
-    has_token: bool,
-) -> Result<bool, CallError> {
-    let (client, path) = (server.peers.client(), format!("/members/promote/{id}/forwarded"));
-    let response = client.get(url, &path, ASK_TIMEOUT).await?;
-    if response.status != StatusCode::NOT_FOUND || has_token {
-        return Ok(response.status == StatusCode::OK && response.body == FORWARDED);
-    }
-    let version = client.get(url, "/version", ASK_TIMEOUT).await?;
-    Ok(answers::server_version(&version.body).is_some())
+async fn confirms_forwarding(server: &Server, url: &str, id: u64) -> Result<bool, CallError> {
+    let path = format!("/members/promote/{id}/forwarded");
+    let response = server.peers.client().get(url, &path, ASK_TIMEOUT).await?;
+    Ok(response.status == StatusCode::OK && response.body == FORWARDED)
 }
 
-/// Tells the leader whether this member is forwarding the promotion of a learner. Never responds with 404.
+/// Tells the leader whether this member is forwarding the promotion of a learner. Never responds with 404, which a leader of 0.5 takes for a yes.
 pub(super) async fn is_forwarded(
     State(server): State<Arc<Server>>,
     method: Method,
@@ -231,7 +211,7 @@ mod tests {
             let [root, user] = unconnected::guard(&routes, &[]).await;
             let no_token = (401, "etcdserver: user name is empty");
             let invalid = (401, "etcdserver: invalid auth token");
-            let (idle, earlier) = ((403, ""), (404, r#"{"etcdserver":"3.5.36"}"#));
+            let idle = (403, "");
             for (token, other, expected) in [
                 (root.as_str(), idle, allowed),
                 (user.as_str(), idle, (403, "etcdserver: permission denied")),
@@ -242,11 +222,10 @@ mod tests {
                 // It forwards the promotion for a client with a certificate, or with a token that only it knows.
                 ("", (200, FORWARDED), allowed),
                 ("wrong", (200, FORWARDED), allowed),
-                ("", earlier, allowed),
-                ("wrong", earlier, invalid),
                 // Another server responds at its URL.
                 ("", (200, "hello"), no_token),
-                ("", (404, "404 page not found"), no_token),
+                // A proxy passes on `/version`, but not this path.
+                ("", (404, r#"{"etcdserver":"3.5.36"}"#), no_token),
             ] {
                 other_response.send_replace(other);
                 let (status, text) = promote(token).await;
