@@ -10,7 +10,7 @@ use backup_format::{Base, Catalog, Chain, ChainId, Gap, RequestMark};
 use machine::{DecodedRequest, PasswordHasher};
 use wal::EntryReader;
 
-use super::{Peer, Survey, secrets};
+use super::{Survey, secrets};
 
 /// Most entries that are searched for the last request. Only elections and changes of the membership have none.
 const SEARCHED_ENTRIES_MAX: u64 = 16;
@@ -38,10 +38,6 @@ pub(super) fn full_backup(catalog: &Catalog, chain: ChainId) -> Option<(u64, Cha
 ///
 /// Example: the log after the backup at entry 100 ends at 520, and the log after the backup at 500 ends at 510. The end of the log is 510.
 pub(super) fn bases(survey: &Survey, own: &[&Chain]) -> Vec<Base> {
-    // Release 0.1.0 would report a continuation as damage.
-    if survey.peers.iter().any(Peer::runs_earlier_release) {
-        return Vec::new();
-    }
     let catalog = &survey.catalog;
     let mut logs = Vec::new();
     for &chain in own {

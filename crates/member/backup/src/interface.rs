@@ -54,15 +54,8 @@ pub struct Peer {
     pub lineage: Lineage,
     /// Its account of its own chains. `None` if it takes no backups, or runs an earlier release.
     pub written: Option<Written>,
-    /// `None` if it takes no backups, or runs an earlier release.
+    /// `None` if it takes no backups.
     pub policy: Option<Policy>,
-}
-
-impl Peer {
-    /// Returns true if it takes backups, but reports no retention and cannot read continuations.
-    pub(super) fn runs_earlier_release(&self) -> bool {
-        self.policy.is_none() && !self.history_ids.is_empty()
-    }
 }
 
 /// The result of [`Action::Survey`].

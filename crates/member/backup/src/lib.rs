@@ -43,6 +43,7 @@ mod spool;
 mod status;
 mod survey;
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -487,7 +488,9 @@ impl Backups {
             return;
         }
         let archivers = || peers.iter().filter(|peer| peer.is_archiving);
-        if let Some(Peer { id, .. }) = archivers().find(|peer| self.yields_log_to(peer))
+        let own = (self.status.log_backup, Reverse(self.settings.member_id.0));
+        if let Some(Peer { id, .. }) =
+            archivers().find(|peer| (peer.log_backup, Reverse(peer.id)) > own)
             && self.chains.live().is_some()
         {
             tracing::info!(member_id = %ids::MemberId(*id), "another member archives the log");
@@ -504,14 +507,6 @@ impl Backups {
             self.vacant_since = None;
             self.store_lag = None;
         }
-    }
-
-    /// Returns true if this member stops when both archive. The ids also decide if the peer does not report its full backup.
-    fn yields_log_to(&self, peer: &Peer) -> bool {
-        if peer.log_backup.is_none() || peer.log_backup == self.status.log_backup {
-            return self.settings.member_id.0 > peer.id;
-        }
-        peer.log_backup > self.status.log_backup
     }
 
     /// Schedules the next attempt.

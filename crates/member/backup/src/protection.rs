@@ -25,8 +25,7 @@ impl Settings {
     ///
     /// Example: the manifests record that 30 backups are kept. A member that was rebuilt with a lower default still keeps 30.
     pub(super) fn retention_in_force(&self, survey: &Survey) -> (RetentionRules, Retention) {
-        let knows_all =
-            !survey.has_silent_voter && !survey.peers.iter().any(Peer::runs_earlier_release);
+        let knows_all = !survey.has_silent_voter;
         let members = survey.peers.iter().filter_map(|peer| peer.policy).chain([self.policy()]);
         let rules = survey.catalog.retention_in_force(&Vec::from_iter(members), knows_all);
         debug_assert!(
