@@ -15,8 +15,7 @@ use crate::folder::Folder;
 use crate::issue::{Ca, Subject, days_from_now, load_pair, random_serial};
 use crate::renew_files::replace_all;
 use crate::state::{
-    CLIENT, FORMAT, FORMAT_WITH_AUTO_JOIN, FORMAT_WITH_PROXIES, Holder, PEER, ROOT_CERTIFICATE,
-    STATE_FILE, State, Step, ca_stem,
+    CLIENT, FORMAT, Holder, PEER, ROOT_CERTIFICATE, STATE_FILE, State, Step, ca_stem,
 };
 use crate::{Error, format_time, now, refuse, settings};
 
@@ -135,9 +134,9 @@ impl Pki {
             ));
         }
         match serde_json::from_slice::<State>(&folder.read(STATE_FILE)?) {
-            Ok(state) if (FORMAT..=FORMAT_WITH_AUTO_JOIN).contains(&state.format) => {
+            Ok(state) if (1..=FORMAT).contains(&state.format) => {
                 state.holders.keys().try_for_each(|name| check_name(name))?;
-                Ok(Self::new(folder, state))
+                Ok(Self::new(folder, State { format: FORMAT, ..state }))
             }
             Ok(_) => refuse(format!("{} is from a newer release", path.display())),
             Err(error) => refuse(format!("{} is damaged: {error}", path.display())),
@@ -174,9 +173,6 @@ impl Pki {
 
     /// Adds a client. With authentication, it is the user of that name, unless it is anonymous.
     pub fn add_client(&mut self, name: &str, options: &ClientOptions) -> Result<(), Error> {
-        if options.is_anonymous || !options.hosts.is_empty() {
-            self.state.format = self.state.format.max(FORMAT_WITH_PROXIES);
-        }
         let hosts =
             options.hosts.iter().map(|host| checked_host(host)).collect::<Result<_, _>>()?;
         self.add(

@@ -6,11 +6,8 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 pub(crate) const STATE_FILE: &str = "ca/state.json";
-pub(crate) const FORMAT: u32 = 1;
-/// Release 0.1.0 must refuse a folder with an anonymous client or a proxy: its renewal would make that client a user.
-pub(crate) const FORMAT_WITH_PROXIES: u32 = 2;
-/// Releases before 0.4.0 must refuse a folder whose members have certificates for `root`: they would neither renew nor rotate those.
-pub(crate) const FORMAT_WITH_AUTO_JOIN: u32 = 3;
+/// The format that is written. Formats 1 and 2 are read too: they only lack fields that have defaults.
+pub(crate) const FORMAT: u32 = 3;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct State {

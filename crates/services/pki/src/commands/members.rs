@@ -12,7 +12,7 @@ use launch::{EnvironmentFile, Launch};
 use super::{LOOPBACK_HOSTS, Pki, checked_host};
 use crate::renew_files::stage;
 use crate::settings::{self, PEER_URLS};
-use crate::state::{FORMAT_WITH_AUTO_JOIN, ROOT_CERTIFICATE};
+use crate::state::ROOT_CERTIFICATE;
 use crate::{Error, io_error, refuse};
 
 /// The changes of a command in the environment files, besides the list of members.
@@ -27,7 +27,6 @@ impl Pki {
     /// Gives each member, and later ones, a certificate for the user `root` and the settings of `--auto-join`. A member that has the
     /// certificate keeps it. The `etcd.env` of an existing member does not get the settings, so that it can still bootstrap the cluster.
     pub fn enable_auto_join(&mut self, files: &[PathBuf]) -> Result<(), Error> {
-        self.state.format = FORMAT_WITH_AUTO_JOIN;
         self.state.has_auto_join = true;
         for name in self.state.member_names() {
             let mut holder = self.holder(&name)?;
