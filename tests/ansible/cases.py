@@ -140,22 +140,15 @@ def presented_certificates(admin: Admin) -> set[str]:
     return {admin.run(f"openssl s_client -connect {address} | openssl x509") for address in addresses}
 
 
-def takeover(admin: Admin) -> None:
-    set_up_as_in(admin, layer.BY_HAND)
-    old = admin.run("etcd --version")
-    install_and_describe(admin, layer.DEB)
-    upgrade_and_roll_back(admin, layer.BY_HAND, old)
-
-
 def upgrade(admin: Admin) -> None:
-    """The inventory and the secrets stay where the first collection has left them."""
-    set_up_as_in(admin, layer.FIRST_COLLECTION)
+    """The inventory and the secrets stay where the last release's collection has left them."""
+    set_up_as_in(admin, layer.LAST)
     old = admin.run("etcd --version")
     read_secrets = "find pki backup.key -type f -name '*key*' -exec sha256sum {} + | sort"
     secrets = admin.run(read_secrets)
     admin.run(f"apt install -y {layer.DEB}; ansible-galaxy collection install /packages/retcd-cluster-*.tar.gz")
-    require("0.4.0" not in admin.run("ansible-galaxy collection list retcd.cluster"), "the old collection is still installed")
-    upgrade_and_roll_back(admin, layer.FIRST_COLLECTION, old)
+    require(layer.LAST.number not in admin.run("ansible-galaxy collection list retcd.cluster"), "the old collection is still installed")
+    upgrade_and_roll_back(admin, layer.LAST, old)
     require(admin.run(read_secrets) == secrets, "a key has changed")
     admin.run("git init -q")
     output = " ".join(admin.play("apply --check").split())
@@ -430,7 +423,6 @@ class Case:
 CASES = [
     Case(conventions, "empty"),
     Case(settings),
-    Case(takeover, "empty"),
     Case(upgrade, "empty"),
     Case(grow, members=5),
     Case(bad_change),

@@ -19,13 +19,17 @@ class Release:
     def deb(self) -> str:
         return f"/packages/{self.commit}/retcd_{self.version}_amd64.deb"
 
+    @property
+    def number(self) -> str:
+        """The version of its collection, such as 0.5.0."""
+        own = self.version.partition("-retcd")[2]
+        return own if own.count(".") == 2 else f"{own}.0"
+
     def read(self, path: str) -> str:
         return call("git", "-C", ROOT, "show", f"{self.commit}:{path}")
 
 
-# The last release whose production.md builds the cluster by hand, and the first that has the collection.
-BY_HAND = Release("a4aec6c", "3.5.37-retcd0.3")
-FIRST_COLLECTION = Release("c30463c", "3.5.37-retcd0.4")
+LAST = Release((ROOT / "crates/testing/testkit/tests/fixtures/released/LAST").read_text().strip(), image.versions()[0])
 
 DEB = f"/packages/retcd_{image.versions()[1]}_amd64.deb"
 CRASHING_DEB = "/packages/crashing.deb"
@@ -47,10 +51,8 @@ Provides: /bin/sh /usr/sbin/useradd /usr/sbin/groupadd coreutils grep sed
 def fetch(cases: list[str]) -> None:
     build = ["build", "-C", str(ROOT / "tests/embed"), "-trimpath", "-buildvcs=false", "-modfile=v3.7.mod"]
     call(shutil.which("go") or "/usr/local/go/bin/go", *build, "-o", TOOLS / "writer", "./writer")
-    if "takeover" in cases:
-        call(ROOT / "tests/upgrade/build", BY_HAND.commit)
     if "upgrade" in cases:
-        call(ROOT / "tests/upgrade/build", FIRST_COLLECTION.commit)
+        call(ROOT / "tests/upgrade/build", LAST.commit)
     if "rpm" in cases:
         image.download(TOOLS / "rpm", ["rpm"])
     if "conventions" in cases:
@@ -64,11 +66,9 @@ def fetch(cases: list[str]) -> None:
 def extend(cases: list[str], root: Path) -> None:
     call("install", TOOLS / "writer", root / "usr/local/bin")
     add_crashing_deb(root)
-    if "takeover" in cases:
-        add_old_deb(root, BY_HAND)
     if "upgrade" in cases:
-        add_old_deb(root, FIRST_COLLECTION)
-        add_first_collection(root)
+        add_old_deb(root, LAST)
+        add_last_collection(root)
     if "rpm" in cases:
         add_rpms(root)
     if "conventions" in cases:
@@ -98,13 +98,13 @@ def add_old_deb(root: Path, release: Release) -> None:
         image.pack_retcd(tree, release.read("packaging/deb/control"), release.version, Path(f"{root}{release.deb}"))
 
 
-def add_first_collection(root: Path) -> None:
+def add_last_collection(root: Path) -> None:
     with tempfile.TemporaryDirectory() as directory:
         archive = Path(directory) / "collection.tar"
         # The collection has links to other files in `packaging`.
-        call("git", "-C", ROOT, "archive", "--output", archive, f"{FIRST_COLLECTION.commit}:packaging")
+        call("git", "-C", ROOT, "archive", "--output", archive, f"{LAST.commit}:packaging")
         call("tar", "-xf", archive, "-C", directory)
-        image.pack_collection(root, Path(directory) / "ansible", "0.4.0", f"/packages/{FIRST_COLLECTION.commit}")
+        image.pack_collection(root, Path(directory) / "ansible", LAST.number, f"/packages/{LAST.commit}")
 
 
 def add_rpms(root: Path) -> None:

@@ -215,22 +215,9 @@ class RunningCluster(Cluster):
             self.apply()
         self.refuses_return_before("finish")
 
-    def test_takeover_loses_no_setting(self):
-        settings = self.infos["m2"]["settings"]
-        del settings[DIGEST]
-        self.plan()
-        self.refuses("its backups go to /mnt/backups", backup_url="/other")
-        for variables, text in [
-            ({"ETCD_CLIENT_CERT_AUTH": "false"}, "cannot keep"),
-            ({"ETCD_MAX_TXN_OPS": "321"}, "retcd_settings: {max-txn-ops: '321'}"),
-            ({"HTTPS_PROXY": "********"}, "Add that to retcd_environment"),
-            ({"ETCD_TRUSTED_CA_FILE": "/etc/etcd/pki/ca.pem"}, "cannot take over"),
-        ]:
-            with mock.patch.dict(settings, variables):
-                self.refuses(text)
-        # Its unit has another data directory.
-        self.infos["m2"] |= {"has_data": False, "data_dirs": []}
-        self.refuses("cannot take over")
+    def test_member_that_was_set_up_by_hand(self) -> None:
+        del self.infos["m2"]["settings"][DIGEST]
+        self.refuses("these playbooks have not set up")
 
     def test_no_quorum(self):
         self.rows.clear()

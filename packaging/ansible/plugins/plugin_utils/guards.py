@@ -4,16 +4,11 @@ from __future__ import annotations
 
 import os
 
-import yaml
-
-from ..module_utils.machine import DIGEST, RUNTIME, Refusal, read
+from ..module_utils.machine import Refusal, read
 from . import elsewhere, outdated, ownership
 from .secrets import split_certificates
-from .settings import DATA_DIR, RESERVED, Settings
+from .settings import DATA_DIR, Settings
 from .survey import Machine, Survey
-
-# The takeover of a member may change these without asking.
-REPLACED_AT_TAKEOVER = ("initial-cluster", "auto-join")
 
 
 def check_cluster(survey: Survey) -> None:
@@ -158,8 +153,6 @@ def check_member(survey: Survey, machine: Machine, wanted: Settings) -> None:
     quota = wanted.runtime.get("quota-backend-bytes", 0)
     if present.get("quota-backend-bytes") != str(quota) and 0 < quota < machine.info.get("db_size", 0):
         raise Refusal(f"its database has {machine.info['db_size']} bytes, so a quota-backend-bytes of {quota} would stop all writes.")
-    if DIGEST not in machine.info["settings"]:
-        check_takeover(machine, wanted)
 
 
 def check_backup_key(survey: Survey, machine: Machine) -> None:
@@ -175,24 +168,3 @@ def check_backup_key(survey: Survey, machine: Machine) -> None:
                 f"the backups are encrypted for {recipients}, which {survey.secrets.key} lacks. Use the newest copy of that file. If that "
                 f"is lost, add the setting `backup-recipient: {keys[-1]}` for one run."
             )
-
-
-def check_takeover(machine: Machine, wanted: Settings) -> None:
-    """A member that was set up by hand loses no setting unless the inventory gives it another value."""
-    flags = wanted.flags | {"runtime-config-file": str(RUNTIME)}
-    lost = {}
-    for flag, value in machine.flags().items():
-        is_same = set(value.split(",")) == set(flags.get(flag, "").split(","))
-        if is_same or flag in machine.host.settings or (flag in RESERVED and flag.startswith(REPLACED_AT_TAKEOVER)):
-            continue
-        if flag == "backup-url":
-            raise Refusal(f"its backups go to {value}. Use that as retcd_backup_url, and change it in a later run.")
-        if flag in RESERVED or flag == "initial-advertise-peer-urls":
-            raise Refusal(f"it has {flag}={value}, which the playbook cannot keep. First change that on the member.")
-        lost[flag] = value
-    if lost:
-        text = yaml.safe_dump({str(flag): str(value) for flag, value in lost.items()}, default_flow_style=True, width=1 << 20).strip()
-        raise Refusal(f"it has settings that the inventory lacks. Add them: retcd_settings: {text}")
-    given = {*wanted.variables, *(["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"] if wanted.credentials else [])}
-    if others := [name for name in machine.info["settings"] if not name.startswith("ETCD_") and name not in given]:
-        raise Refusal(f"its etcd.conf sets {', '.join(others)}. Add that to retcd_environment, or an access key as retcd_s3_access_key.")

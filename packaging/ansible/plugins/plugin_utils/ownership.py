@@ -1,7 +1,7 @@
 """Decides whether the etcd on a machine is the playbooks' to change.
 
-It is theirs if they have written its settings. They can take it over if those name the files of `etcdutl pki`, and its data. Any other
-machine must show no sign of an etcd. Whether it belongs to this cluster is for `guards` to decide.
+It is theirs if they have written its settings. Any other machine must show no sign of an etcd.
+Whether it belongs to this cluster is for `guards` to decide.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 from pathlib import PurePath
 
 from ..module_utils.machine import CONF, DIGEST, Refusal
-from .settings import FIXED
 from .survey import Machine, Survey
 
 # retcd's packages set only these.
@@ -35,7 +34,7 @@ def refuse(machine: Machine, signs: list[str]) -> None:
     elif machine.info["other_etcd"]["has_kubespray"]:
         page = "docs/start/kubespray.md"
     raise Refusal(
-        f"{machine.host.host} has an etcd that these playbooks have not set up, and cannot take over: {', '.join(signs[:4])}. Nothing was "
+        f"{machine.host.host} has an etcd that these playbooks have not set up: {', '.join(signs[:4])}. Nothing was "
         f"changed. Check the hosts in the group etcd. To move that etcd to retcd, see {page}. If it is no longer in use, stop it and "
         "move its files away."
     )
@@ -45,16 +44,14 @@ def find_signs(survey: Survey, machine: Machine) -> list[str]:
     info = machine.info
     other = info["other_etcd"]
     flags = machine.flags()
-    uses_pki = all(flags.get(flag) == FIXED[flag] for flag in ["cert-file", "trusted-ca-file"])
-    is_own = DIGEST in info["settings"] or (uses_pki and machine.has_data)
     signs = [other["unit"]] if other["unit"] else []
-    if is_own:
+    if DIGEST in info["settings"]:
         return signs
 
     signs += other["servers"]
     if info["pid"]:
         signs.append(f"the process {info['pid']} of etcd.service")
-    if set(flags) - PACKAGE_FLAGS and not uses_pki:
+    if set(flags) - PACKAGE_FLAGS:
         signs.append(f"the settings in {CONF if info['settings'] else '/etc/default/etcd'}")
     signs += [f"the file {path}" for path in other["files"]]
     # A client matters only if the package would replace it.
