@@ -124,7 +124,7 @@ scaleDown:
 shutdownDelaySeconds: 5
 # Then it keeps running for at most this long while the quorum needs it, because another member is down.
 # The pod's grace period is both times and 30 s. Keep it within an hour, or Karpenter may ignore the PodDisruptionBudget.
-# null: the rest of that hour, or 0 if image.tag does not show retcd 0.2 or later, because earlier images cannot wait.
+# null: the rest of that hour.
 # 0: it does not wait, and the delay above needs Kubernetes 1.30.
 quorumWaitSeconds: null
 # Extra pause after each member in a rolling update.

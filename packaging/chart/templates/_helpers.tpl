@@ -7,13 +7,6 @@ app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{ printf "%s:%s" .Values.image.repository (include "retcd.text" (.Values.image.tag | default .Chart.AppVersion)) | quote }}
 {{- end }}
 
-{{/* Not empty if the image's tag shows retcd 0.2 or later. Earlier images lack commands that the hooks of this chart run. */}}
-{{- define "retcd.image-has-hooks" -}}
-{{- $tag := include "retcd.text" (.Values.image.tag | default .Chart.AppVersion) }}
-{{- $version := regexFind "-retcd[0-9]+\\.[0-9]+" $tag | trimPrefix "-retcd" | default "0.0" }}
-{{- if or (eq $tag .Chart.AppVersion) (semverCompare ">=0.2" $version) }}true{{ end }}
-{{- end }}
-
 {{- define "retcd.scheme" -}}
 {{ if .Values.tls.secret }}https{{ else }}http{{ end }}
 {{- end }}

@@ -7,8 +7,7 @@ less time left than that period, so a long one takes all members down together.
 */}}
 {{- define "retcd.quorum-wait" -}}
 {{- if not (kindIs "invalid" .Values.quorumWaitSeconds) }}{{ int .Values.quorumWaitSeconds }}
-{{- else if include "retcd.image-has-hooks" . }}{{ sub 3570 (dig "shutdownDelaySeconds" 5 .Values.AsMap) | max 0 }}
-{{- else }}0{{ end }}
+{{- else }}{{ sub 3570 (dig "shutdownDelaySeconds" 5 .Values.AsMap) | max 0 }}{{ end }}
 {{- end }}
 
 {{/*

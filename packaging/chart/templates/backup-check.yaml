@@ -3,10 +3,10 @@ Checks that the members can write to backups.claim, before they first mount it. 
 member stays ready without its backups. If the Job fails, Helm prints the fix and changes nothing.
 
 Later upgrades skip the Job, so that a broken volume never blocks one. It also needs an existing claim, which `helm template` cannot
-see, and an image that has the command. In all those cases the members log the fix.
+see. In those cases the members log the fix.
 */}}
 {{- $claim := (.Values.backups | default dict).claim }}
-{{- if and $claim (include "retcd.image-has-hooks" .) (not (hasKey (.Values.settings | default dict) "ETCD_BACKUP_URL")) }}
+{{- if and $claim (not (hasKey (.Values.settings | default dict) "ETCD_BACKUP_URL")) }}
 {{- $mounted := "" }}
 {{- range dig "spec" "template" "spec" "volumes" list (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
 {{- if eq .name "backups" }}{{ $mounted = dig "persistentVolumeClaim" "claimName" "" . }}{{ end }}
