@@ -10,7 +10,7 @@ step_scripts() {
     # The files that .ci/run sources share its variables, so they are checked as part of it.
     shellcheck --external-sources --check-sourced .ci/{run,long,shipped,container,packages,push,sign,self-test} tests/{benchmarks,embedding}/run \
         tests/upgrade/{build,run} tests/conformance/prepare crates/testing/testkit/tests/fixtures/released/{add,interface} \
-        tests/kubernetes/{cluster,add-volumes,scripts/*,kubeadm/{run,node}} tests/manual/*.sh tests/arm64/emulate tests/installations/run
+        tests/kubernetes/{cluster,add-volumes,last-chart,scripts/*,kubeadm/{run,node}} tests/manual/*.sh tests/arm64/emulate tests/installations/run
     .ci/self-test
     conda_install actionlint actionlint
     actionlint .github/workflows/*.yml

@@ -1,7 +1,9 @@
 """The scenarios. Each operation of a `Release` checks the clients' history, so a scenario only lists the operations."""
 
 import math
+import os
 import time
+from pathlib import Path
 
 import s3
 from history import History, Violation
@@ -9,6 +11,10 @@ from kube import HERE, Failure, Json, require, wait
 from release import Case, Release
 
 FIRST_CHART = HERE / "first-chart"
+
+
+def _last_chart() -> Path:
+    return Path(os.environ["LAST_CHART"])
 
 
 def scale(case: Case) -> None:
@@ -49,21 +55,21 @@ def heal_and_update_briefly(case: Case) -> None:
 
 def upgrade(case: Case) -> None:
     release = Release(case)
-    release.install(3, FIRST_CHART)
-    release.upgrade("upgrade from the first chart")
+    release.install(3, _last_chart())
+    release.upgrade("upgrade from the last chart")
     release.lose_volume(0)
 
 
 def upgrade_and_scale(case: Case) -> None:
-    """Upgrades and scales with one command, and then restores a snapshot that the first chart's CronJob has saved."""
+    """Upgrades and scales with one command, and then restores a snapshot that the last chart's CronJob has saved."""
     release = Release(case)
-    release.install(1, FIRST_CHART, backups={"files": {"daily": "0 0 29 2 *"}})
+    release.install(1, _last_chart(), backups={"files": {"daily": "0 0 29 2 *"}})
     release.stop_clients()
     case.namespace.run("kubectl", "create", "job", "backup", "--from=cronjob/kv-backup-daily")
     wait(lambda: require(case.namespace.list("jobs", "apis/batch/v1")["backup"]["status"].get("succeeded"), "no snapshot"))
     saved = release.history.fork()
     release.start_clients()
-    release.upgrade("upgrade from the first chart, and scale 1 to 3", members=3)
+    release.upgrade("upgrade from the last chart, and scale 1 to 3", members=3)
     release.uninstall()
     Release(case, "restored", saved).install(3, restore={"claim": "kv-backups", "path": "daily.db"})
 
@@ -137,10 +143,10 @@ def lose_everything_after_upgrade(case: Case) -> None:
 
 
 def peer_port(case: Case) -> None:
-    """The first chart admits every certificate of the CA. The upgrade ends that, while the clients keep writing."""
+    """The chart of 0.5.0 admits every certificate of the CA. The upgrade ends that, while the clients keep writing."""
     release = Release(case)
-    release.install(3, FIRST_CHART)
-    release.upgrade("upgrade from the first chart")
+    release.install(3, _last_chart())
+    release.upgrade("upgrade from the last chart")
     release.check_peer_ports()
     alone = Release(case, "alone")
     alone.install(1)

@@ -138,15 +138,6 @@ ETCD_RESTORE_IDENTITY: /restore-identity/identity
 {{- end }}
 {{- end }}
 - { name: {{ quote $name }}, value: {{ quote $text }} }
-{{- /*
-Earlier charts listed an overridden variable twice. A client-side patch that removes one entry removes both, and the member would
-start with etcd's default, such as an empty data directory. The entrypoint also reads this other name, which the patch keeps.
-*/}}
-{{- $alias := replace "ETCD_" "ETCD_CFG_" $name }}
-{{- $wasBuiltIn := and (hasKey $variables $name) (not (regexMatch "^ETCD_(AUTO|BACKUP|RESTORE|ROOT|SCRUB)_" $name)) }}
-{{- if and (or $wasBuiltIn (eq $name "ETCD_INITIAL_CLUSTER")) (not (hasKey $settings $alias)) }}
-- { name: {{ $alias }}, value: {{ quote $text }} }
-{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -23,16 +23,12 @@ The replicas do not tell: `kubectl scale` changes them.
 */}}
 {{- define "retcd.running-cluster" -}}
 {{- if .Release.IsUpgrade }}
-{{- $cluster := dig "data" "ETCD_INITIAL_CLUSTER" "" (lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-members")) }}
-{{- if not $cluster }}
-{{- /* Earlier charts had the list in the pod template. */}}
-{{- range dig "spec" "template" "spec" "containers" list (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
-{{- range .env }}
-{{- if eq .name "ETCD_INITIAL_CLUSTER" }}{{ $cluster = .value | default "" }}{{ end }}
+{{- /* Only the pods of the first chart lack RETCD_POD. A direct upgrade could drop their ETCD_DATA_DIR. */}}
+{{- $pod := dig "spec" "template" dict (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) | toJson }}
+{{- if and (contains "ETCD_INITIAL_CLUSTER" $pod) (not (contains "RETCD_POD" $pod)) }}
+{{- fail "the chart of this release is too old for a direct upgrade. Upgrade it with chart 0.5.0 first" }}
 {{- end }}
-{{- end }}
-{{- end }}
-{{- $cluster }}
+{{- dig "data" "ETCD_INITIAL_CLUSTER" "" (lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-members")) }}
 {{- end }}
 {{- end }}
 

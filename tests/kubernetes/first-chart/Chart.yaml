@@ -1,4 +1,4 @@
-# A copy of the first released chart, from which the tests upgrade. Do not change it.
+# A copy of the first released chart, whose faults the tests must detect. Do not change it.
 apiVersion: v2
 name: retcd
 description: etcd, written in Rust, with one, three or five members
