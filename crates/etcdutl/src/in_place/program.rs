@@ -1,4 +1,5 @@
-//! Finds out whether the member's program joins by itself after a reset. etcd and retcd before 0.4 ignore the file that says so.
+//! Finds out whether the member's program joins by itself after a reset. etcd ignores the file that says so, and a release
+//! that is too old may do the same.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -7,12 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use automation::recovery::Program;
+use automation::releases;
 use launch::Runs;
 
 use super::swap::Owner;
 
-/// The first release that reads `member/JOIN`.
-const JOINS_SINCE: (u32, u32) = (0, 4);
 /// Where systemd searches for a program without a path.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// The group `nogroup`.
@@ -44,9 +44,7 @@ fn of_image(image: &str) -> Program {
 
 /// Reads a text that begins with a version such as `0.5`.
 fn of_release(text: &str) -> Option<Program> {
-    let mut numbers = text.split(|next: char| !next.is_ascii_digit()).map(str::parse::<u32>);
-    let release = (numbers.next()?.ok()?, numbers.next()?.ok()?);
-    Some(if release >= JOINS_SINCE { Program::Retcd } else { Program::IgnoresGuard })
+    Some(if releases::is_supported(text)? { Program::Retcd } else { Program::IgnoresGuard })
 }
 
 fn find(program: &Path) -> Option<PathBuf> {

@@ -274,7 +274,7 @@ fn print_next_steps(member: &Stopped, settings: &Settings, plan: &ResetPlan) -> 
     }
     if settings.program == Program::Unknown {
         print(
-            "\nThe settings do not show the member's program. If it is etcd, or retcd 0.3 or older, repeat this command with \
+            "\nThe settings do not show the member's program. If it is etcd, or a retcd that is too old, repeat this command with \
              --join-by-hand before you start it.\n",
         )?;
     }

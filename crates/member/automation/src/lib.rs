@@ -12,6 +12,7 @@
 //! | [`pre_stop`] | whether the member of a deleted pod may stop | `server::http::pre_stop`, and the hook in `entrypoint` |
 //! | [`recovery`] | what a recovery, a restore in place and a reset do, and how members start afterwards | `etcdutl`, `server::member` |
 //! | [`origin`] | whether two members continue the same data after a restore | `peer`, `server::member::origin` |
+//! | [`releases`] | which releases of retcd are too old to work with | `server::member::old_peers`, `etcdutl` |
 //! | [`reconfigure`] | the steps of `member replace` and `member shrink` | `etcdctl` |
 //!
 //! Members learn about each other from their [`MemberStatus`]. Nothing here is replicated, and a restart forgets all but the records of [`origin`] and [`recovery`].
@@ -29,6 +30,7 @@ pub mod pre_stop;
 mod promotion;
 pub mod reconfigure;
 pub mod recovery;
+pub mod releases;
 pub mod repair;
 pub mod scrub;
 pub mod space;

@@ -15,7 +15,7 @@ use crate::origin::Conflict;
 /// The program that runs a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Program {
-    /// retcd 0.4 or later, which reads [`Guard::Join`].
+    /// A [supported](crate::releases) retcd, which reads [`Guard::Join`].
     Retcd,
     /// etcd, or an earlier retcd.
     IgnoresGuard,
@@ -74,7 +74,7 @@ pub enum Obstacle {
     Credentials,
     #[error("the cluster runs etcd")]
     Cluster,
-    #[error("it runs etcd, or retcd 0.3 or older")]
+    #[error("it runs etcd, or a retcd that is too old")]
     Program,
 }
 

@@ -54,6 +54,13 @@ pub enum StartError {
         wal::lost::RESTORE_ADVICE
     )]
     RestoredTooEarly,
+    /// Most voters run a release of retcd that this one does not work with. The text names them.
+    #[error(
+        "the other members are too old for this release: {0}. Install the previous package on this member again, and upgrade all members \
+         to retcd {oldest} first",
+        oldest = automation::releases::oldest()
+    )]
+    OldPeers(String),
     /// A listener cannot be opened.
     #[error("listen on {url}")]
     Listen {

@@ -18,6 +18,7 @@ pub(crate) mod faulty;
 pub(crate) mod first_election;
 mod initial_version;
 pub(crate) mod joining;
+mod old_peers;
 mod origin;
 mod probes;
 mod process;

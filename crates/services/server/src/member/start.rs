@@ -189,6 +189,12 @@ async fn open(
     {
         return Err(StartError::RestoredTooEarly);
     }
+    if has_begun && !config.force_new_cluster {
+        let client = peer::PeerClient::new(dialler.clone());
+        let members: Vec<_> = parts.machine.membership().members().cloned().collect();
+        let check = super::old_peers::check(&client, parts.cluster_id, parts.member_id, &members);
+        turning_away(peer_listeners, Box::pin(check)).await?;
+    }
     if has_begun && config.initial_corrupt_check && parts.backend.damage().is_none() {
         let check = Box::pin(corruption::check_at_start(config, &parts, dialler));
         let checked = turning_away(peer_listeners, check).await;
