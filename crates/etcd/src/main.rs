@@ -301,7 +301,7 @@ async fn run_member(
     let not_started = |error: server::StartError| Failure::Start(error.into());
     let failed = |error: server::Failure| Failure::Run(error.into());
     let rejoins = config.auto_join.as_ref().is_some_and(|settings| settings.after_removal);
-    // Without a file to reload, SIGHUP ends the process, as it ends etcd. The unit sends SIGUSR2, which etcd and earlier releases ignore.
+    // Without a file to reload, SIGHUP ends the process, as it ends etcd. The unit sends SIGUSR2, which etcd ignores.
     let kinds =
         config.reloader.iter().map(|_| SignalKind::hangup()).chain([SignalKind::user_defined2()]);
     let reloads: Vec<_> = kinds

@@ -149,7 +149,7 @@ impl Facts {
 
     /// Returns the remaining voters that the best leader among them would not reach.
     fn cut_off(&self, remaining: &[(u64, &MemberStatus)]) -> Vec<u64> {
-        // etcd and earlier releases do not list their connections.
+        // etcd does not list its connections.
         let reaches = |from: &MemberStatus, to: &u64| {
             (from.connected_members.is_empty() || from.connected_members.contains(to))
                 && !from.flapping_members.contains(to)

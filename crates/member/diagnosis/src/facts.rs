@@ -27,7 +27,7 @@ pub struct Facts {
     pub version: String,
     /// Whether it runs retcd.
     pub is_retcd: bool,
-    /// Its build of retcd. `None` for etcd and retcd 0.1.0, and if a member of 0.1.0 has passed these facts on.
+    /// Its build of retcd. `None` for etcd.
     pub build: Option<Build>,
     /// The members that it knows.
     pub members: Vec<MemberInfo>,
@@ -337,7 +337,7 @@ pub struct Backups {
     pub failures: u64,
     /// How far the archived log is behind; `None` without `--backup-log`.
     pub log_lag_seconds: Option<f64>,
-    /// `--backup-log-interval`. Earlier releases send none.
+    /// `--backup-log-interval`.
     pub log_interval_seconds: Option<f64>,
     /// The evidence for each current problem, by the `kind` of `retcd_backup_problem`.
     pub problems: BTreeMap<String, String>,
@@ -345,7 +345,7 @@ pub struct Backups {
     pub store_arguments: Vec<String>,
     /// The cluster's backups share one of these ids.
     pub history_ids: Vec<String>,
-    /// The markers that the member has found in its store. Releases before 0.5 send none.
+    /// The markers that the member has found in its store.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub store_markers: BTreeSet<String>,
 }

@@ -267,7 +267,7 @@ async fn post_checked(transport: &Transport, request: Request) -> Result<Respons
             }
             Ok(StatusCode::NO_CONTENT.into_response())
         }
-        // Never 403: etcd and retcd 0.4 would conclude that they were removed from the cluster.
+        // Never 403: etcd would conclude that it was removed from the cluster.
         Ok(Delivery::Full | Delivery::Stopped) | Err(_) => {
             Err(refuse(StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message"))
         }

@@ -182,7 +182,7 @@ expand::settings! {
             .retcd_only().needs("backup-url").reloads().takes_number().compared_as(|config| config.backup_options.keep_daily.show());
         flag("backup-keep-weekly", Text, "0", "Also keep the last full backup of this many weeks.")
             .retcd_only().needs("backup-url").reloads().takes_number().compared_as(|config| config.backup_options.keep_weekly.show());
-        flag("backup-compress", Bool, "false", "Compress backups with zstd. Releases before commit b10aa38 cannot restore them.")
+        flag("backup-compress", Bool, "false", "Compress backups with zstd.")
             .retcd_only().needs("backup-url").reloads().safeguard().may_differ();
         flag("backup-recipient", List, "", "Compress backups, and encrypt them for these public keys of age. Can be repeated. none turns encryption off.")
             .retcd_only().needs("backup-url").reloads().repeat(Repeat::Adds).compared_as(shared::recipients);

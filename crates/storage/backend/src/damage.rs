@@ -55,7 +55,7 @@ impl Damage {
         }))
     }
 
-    /// Writes the marker, unless there is one. It keeps the member out of service after a restart, also with an earlier release.
+    /// Writes the marker, unless there is one. It keeps the member out of service after a restart.
     pub fn store(&self, dir: &dyn Dir) -> io::Result<()> {
         if OwnFile::Quarantined.read(dir)?.is_some() {
             return Ok(());

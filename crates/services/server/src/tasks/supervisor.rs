@@ -28,7 +28,7 @@ pub(crate) async fn run(server: Arc<Server>) {
     loop {
         super::aligned::sleep(config.election / 2).await;
         let has_changed = stalls.has_changed().unwrap_or(false);
-        // A leader of an earlier release does not know the shortage, and would prefer this member.
+        // After a shortage, as after a stall, the member waits before it offers to lead again.
         let is_short = server.health.space.borrow().is_short;
         let has_stalled = stalls.borrow_and_update().is_some() || has_changed || is_short;
         let mut facts = facts(&server, has_stalled);
