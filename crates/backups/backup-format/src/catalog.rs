@@ -128,9 +128,11 @@ impl Listed {
             None if self.has_manifest || self.segments.is_empty() => return Ok(None),
             None => return Err(Damage::ManifestMissing),
         };
+        if manifest.chain != id {
+            return Err(Damage::Manifest(FormatError::WrongName));
+        }
         let expected = manifest.stored_bytes();
         match self.snapshots.get(&manifest.snapshot_name()) {
-            _ if manifest.chain != id => Err(Damage::Manifest(FormatError::WrongName)),
             None => Err(Damage::SnapshotMissing),
             Some(&found) if found != expected => {
                 Err(Damage::Snapshot(FormatError::Size { expected, found }))
@@ -178,28 +180,19 @@ impl Catalog {
     }
 
     /// Computes the chains, timelines and problems again.
+    ///
+    /// Example: chain A lacks a segment, and chain B continues A after that hole. A is usable up to the hole, B is unusable, and each is a
+    /// problem. Both problems end once a chain C has continued A from before the hole, and has all entries that A and B had.
     pub fn update(&mut self) {
-        (self.chains, self.problems) = (Vec::new(), Vec::new());
-        let mut damaged = BTreeMap::new();
-        for (&id, listed) in &self.listed {
-            let damage = match listed.backup(id) {
-                Ok(Some(manifest)) => {
-                    self.chains.push(Chain::new(manifest.clone(), listed));
-                    match &listed.log {
-                        Log::Unreadable(reason) => Some(Damage::Unreadable(reason.clone())),
-                        Log::Absent | Log::Unlisted | Log::Listed => {
-                            self.chains.last().and_then(Chain::hole)
-                        }
-                    }
-                }
-                other => other.err(),
-            };
-            damaged.extend(damage.map(|damage| (id, damage)));
-        }
+        let mut damaged = self.build_chains();
+
+        // A continuation cannot be restored without the chains before it.
         let cut_off = self.cut_off_continuations(&damaged);
-        let unusable: Vec<_> =
+        let unusable: Vec<Chain> =
             self.chains.extract_if(.., |chain| cut_off.contains_key(&chain.id())).collect();
         damaged.extend(cut_off);
+
+        // Missing entries are no damage if another chain has them.
         for chain in self.chains.iter().chain(&unusable) {
             let lacks_entries = matches!(
                 damaged.get(&chain.id()),
@@ -209,15 +202,43 @@ impl Catalog {
                 damaged.remove(&chain.id());
             }
         }
-        for (id, damage) in damaged {
-            // The name of a chain has only whole seconds.
-            let started =
-                self.manifest(id).map_or(Time(id.created().0 + 999), |found| found.point.time);
-            let until = self.listed[&id].until.max(started);
-            self.problems.push(Problem { chain: id, damage, until });
-        }
+
+        self.problems = damaged.into_iter().map(|(id, damage)| self.problem(id, damage)).collect();
         self.chains.sort_by_key(|chain| (chain.start().time, chain.start().index));
         self.assign_timelines();
+    }
+
+    /// Makes a chain of each usable backup. Returns the damage in each chain's own objects.
+    fn build_chains(&mut self) -> BTreeMap<ChainId, Damage> {
+        self.chains.clear();
+        let mut damaged = BTreeMap::new();
+        for (&id, listed) in &self.listed {
+            match listed.backup(id) {
+                Ok(Some(manifest)) => {
+                    let chain = Chain::new(manifest.clone(), listed);
+                    if let Log::Unreadable(reason) = &listed.log {
+                        damaged.insert(id, Damage::Unreadable(reason.clone()));
+                    } else if let Some(hole) = chain.hole() {
+                        damaged.insert(id, hole);
+                    }
+                    self.chains.push(chain);
+                }
+                Ok(None) => {}
+                Err(damage) => {
+                    damaged.insert(id, damage);
+                }
+            }
+        }
+        damaged
+    }
+
+    fn problem(&self, id: ChainId, damage: Damage) -> Problem {
+        let started = match self.manifest(id) {
+            Some(manifest) => manifest.point.time,
+            // The name of a chain has only whole seconds.
+            None => Time(id.created().0 + 999),
+        };
+        Problem { chain: id, damage, until: self.listed[&id].until.max(started) }
     }
 
     /// Returns a chain whose backup is usable.
@@ -235,9 +256,17 @@ impl Catalog {
     /// Forgets the chains of other clusters, if this cluster has any.
     pub fn prefer_cluster(&mut self, cluster_id: ids::ClusterId) {
         if self.chains.iter().any(|chain| chain.manifest.cluster_id == cluster_id) {
-            self.listed.retain(|_, listed| !matches!(&listed.manifest, Some(Ok(other)) if other.cluster_id != cluster_id));
-            self.update();
+            self.retain(|manifest| manifest.cluster_id == cluster_id);
         }
+    }
+
+    /// Forgets the chains with other manifests. A chain without a usable manifest stays, because it may be a wanted one.
+    pub fn retain(&mut self, is_wanted: impl Fn(&Manifest) -> bool) {
+        self.listed.retain(|_, listed| match &listed.manifest {
+            Some(Ok(manifest)) => is_wanted(manifest),
+            Some(Err(_)) | None => true,
+        });
+        self.update();
     }
 
     /// Returns a manifest, even if its snapshot is unusable.
