@@ -77,11 +77,13 @@ impl Purger {
 
     pub(super) fn snapshot_recorded(&mut self, index: u64) {
         self.snapshot = Some(index);
-        (self.is_wanted, self.next_check) = (true, Duration::ZERO);
+        self.is_wanted = true;
+        self.next_check = Duration::ZERO;
     }
 
     pub(super) fn segment_began(&mut self) {
-        (self.is_wanted, self.next_check) = (true, Duration::ZERO);
+        self.is_wanted = true;
+        self.next_check = Duration::ZERO;
     }
 
     pub(super) fn is_due(&self, now: Duration) -> bool {
@@ -100,7 +102,38 @@ impl Purger {
             replaced.iter().for_each(|segment| tracing::info!(path = segment.name, "purged"));
             env.segments_purged(replaced);
         }
-        let mut space = self.files.volumes.space();
+
+        let mut space = self.measure_space();
+        let is_short = space.wal_excess() > 0;
+        if space.is_short_for_snapshots() {
+            // Zero keeps all.
+            self.purge_snapshots(self.files.snapshots_max.min(1))?;
+        }
+        if !self.is_wanted && !space.wants_segment() && !is_short {
+            return Ok(());
+        }
+
+        let is_time = self.is_wanted && now >= self.purged_at + self.files.purge_interval;
+        self.purge_segments(wal, &space, is_time, env)?;
+        if is_time || is_short {
+            self.is_wanted = false;
+            self.purged_at = now;
+            self.purge_snapshots(self.files.snapshots_max)?;
+        }
+
+        if is_short {
+            space = self.files.volumes.space();
+        }
+        // The reservation is missing after a cut, and after a full volume has taken its space.
+        if space.wants_segment() {
+            env.segment_wanted();
+        }
+        Ok(())
+    }
+
+    /// Returns the free space, and notes what follows from it for later checks and for the other stages.
+    fn measure_space(&mut self) -> Space {
+        let space = self.files.volumes.space();
         self.is_measured = space.is_known();
         self.files.volumes.set_wal_purged_early(match self.files.segments_max {
             0 => false,
@@ -110,18 +143,25 @@ impl Purger {
         if self.needed_after.is_some() {
             self.db_bytes = self.db_bytes.max(space.db_bytes);
         }
-        let is_short = space.wal_excess() > 0;
-        if space.is_short_for_snapshots() {
-            // Zero keeps all.
-            self.purge_snapshots(self.files.snapshots_max.min(1))?;
-        }
-        if !self.is_wanted && !space.wants_segment() && !is_short {
-            return Ok(());
-        }
+        space
+    }
+
+    /// Removes the surplus segments. Unless space is short, a single one stays until `is_time`.
+    ///
+    /// Example: five segments are to be kept. A sixth stays until the purge interval has passed. With a seventh, both go at once.
+    fn purge_segments(
+        &self,
+        wal: &Wal,
+        space: &Space,
+        is_time: bool,
+        env: &mut impl Environment,
+    ) -> Result<(), wal::Error> {
         let indexes = wal.segment_indexes()?;
-        let (mut count, keep) = (indexes.len(), self.segments_to_keep(&indexes, &space));
-        let is_time = self.is_wanted && now >= self.purged_at + self.files.purge_interval;
-        if is_time || count > keep + usize::from(!is_short) {
+        let keep = self.segments_to_keep(&indexes, space);
+        let is_short = space.wal_excess() > 0;
+        let tolerated = if is_short { keep } else { keep + 1 };
+        let mut count = indexes.len();
+        if is_time || count > tolerated {
             let segments = wal::purge(&self.files.parent, &self.files.name, keep)?;
             segments.iter().for_each(|segment| tracing::info!(path = segment.name, "purged"));
             count -= segments.len();
@@ -133,17 +173,6 @@ impl Purger {
             }
         }
         self.report_segments(count);
-        if is_time || is_short {
-            (self.is_wanted, self.purged_at) = (false, now);
-            self.purge_snapshots(self.files.snapshots_max)?;
-        }
-        if is_short {
-            space = self.files.volumes.space();
-        }
-        // The reservation is missing after a cut, and after a full volume has taken its space.
-        if space.wants_segment() {
-            env.segment_wanted();
-        }
         Ok(())
     }
 
@@ -152,15 +181,23 @@ impl Purger {
         if self.files.segments_max == 0 {
             return indexes.len();
         }
+        let wanted = self.files.segments_max.max(self.segments_for_follower(indexes));
+        let fitting = indexes.len().saturating_sub(space.wal_excess());
+        wanted.min(fitting).max(1)
+    }
+
+    /// Returns the number of segments that a follower needs. Returns 0 if the WAL lacks its next entry, or if they exceed the budget.
+    ///
+    /// Example: the segments begin at the entries 1, 100 and 200. A follower that has entry 150 needs the last two.
+    fn segments_for_follower(&self, indexes: &[u64]) -> usize {
+        let Some(after) = self.needed_after else { return 0 };
+        let Some(oldest) = indexes.iter().rposition(|first| *first <= after.next().0) else {
+            return 0;
+        };
+        let needed = indexes.len() - oldest;
+        let needed_bytes = needed as u64 * self.files.volumes.segment_bytes();
         let budget_bytes = self.files.held_bytes.saturating_add(2 * self.db_bytes);
-        let segment_bytes = self.files.volumes.segment_bytes();
-        let needed = self
-            .needed_after
-            .and_then(|after| indexes.iter().rposition(|first| *first <= after.next().0))
-            .map(|first| indexes.len() - first)
-            .filter(|needed| *needed as u64 * segment_bytes <= budget_bytes);
-        let wanted = self.files.segments_max.max(needed.unwrap_or(0));
-        wanted.min(indexes.len().saturating_sub(space.wal_excess())).max(1)
+        if needed_bytes <= budget_bytes { needed } else { 0 }
     }
 
     fn purge_snapshots(&mut self, keep: usize) -> Result<(), wal::Error> {
