@@ -156,12 +156,62 @@ enum FirstRead {
     Done,
 }
 
-/// An operator's request for a backup.
+/// Who archives the log, as far as this member knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Archiver {
+    /// This member runs without `--backup-log`.
+    NotWanted,
+    /// This member has a live chain.
+    ThisMember,
+    /// A peer has reported that it archives into this member's store.
+    Peer,
+    /// A member has to take over.
+    Nobody { since: Duration, store_lag: Option<StoreLag> },
+}
+
+impl Archiver {
+    fn vacant_since(self) -> Option<Duration> {
+        match self {
+            Self::Nobody { since, .. } => Some(since),
+            Self::NotWanted | Self::ThisMember | Self::Peer => None,
+        }
+    }
+}
+
+/// For how long the store had lacked entries at a survey. Unlike the time without an archiver, this outlasts a restart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct StoreLag {
+    surveyed_at: Duration,
+    lag: Duration,
+}
+
+/// The progress of [`Action::AskPeers`].
 #[derive(Debug, Clone, Copy)]
-struct Request {
-    accepts_new_store: bool,
-    /// Whether the current survey or backup began after the request.
-    has_begun: bool,
+enum PeerQuery {
+    DueAt(Duration),
+    Running,
+}
+
+/// The progress of an operator's request for a backup.
+#[derive(Debug)]
+enum Request {
+    None,
+    /// The current survey or backup began before the request, and so does not count.
+    Waiting {
+        accepts_new_store: bool,
+    },
+    /// The current survey or backup is the requested one.
+    Running {
+        accepts_new_store: bool,
+    },
+    /// The caller has not taken the result yet.
+    Answered(Box<Result<Manifest, String>>),
+}
+
+impl Request {
+    fn is_open(&self) -> bool {
+        matches!(self, Self::Waiting { .. } | Self::Running { .. })
+    }
 }
 
 /// The backups of one run of a member. See the [crate's documentation](crate).
@@ -181,26 +231,21 @@ pub struct Backups {
     continuations: Continuations,
     /// The retention in force at the last survey.
     rules: RetentionRules,
-    /// The time of the last survey, and for how long the store had lacked entries then. It outlasts restarts, unlike `vacant_since`.
-    store_lag: Option<(Duration, Duration)>,
     /// As of the last poll.
     standing: Standing,
     /// When this member began its last successful backup.
     backed_up_at: Option<Duration>,
     /// Since when this member leaves a due backup to a peer.
     deferred_since: Option<Duration>,
-    /// When to ask the peers next; `None` while they are being asked.
-    ask_peers_at: Option<Duration>,
-    /// Since when no member is known to archive.
-    vacant_since: Option<Duration>,
+    peer_query: PeerQuery,
+    archiver: Archiver,
     /// The last time at which the member was [current](Standing::is_current).
     current_at: Duration,
     /// See [`Manifest::empty_at`].
     empty_at: Option<Time>,
     identity: Identity,
     monitor: Monitor,
-    request: Option<Request>,
-    response: Option<Result<Manifest, String>>,
+    request: Request,
     is_stopping: bool,
 }
 
@@ -226,18 +271,19 @@ impl Backups {
                 is_given_up: false,
             },
             rules: settings.policy().retention,
-            store_lag: None,
             standing: Standing::default(),
             backed_up_at: None,
             deferred_since: None,
-            ask_peers_at: Some(now),
-            vacant_since: settings.log_interval.map(|_| now),
+            peer_query: PeerQuery::DueAt(now),
+            archiver: match settings.log_interval {
+                Some(_) => Archiver::Nobody { since: now, store_lag: None },
+                None => Archiver::NotWanted,
+            },
             current_at: now,
             empty_at: None,
             identity: Identity::new(&settings),
             monitor: Monitor::default(),
-            request: None,
-            response: None,
+            request: Request::None,
             is_stopping: false,
             settings,
         }
@@ -287,12 +333,15 @@ impl Backups {
 
     /// Asks for a full backup that begins after this call. Wait for [`Backups::take_response`] before the next request.
     pub fn request_backup(&mut self, accepts_new_store: bool) {
-        self.request = Some(Request { accepts_new_store, has_begun: false });
+        self.request = Request::Waiting { accepts_new_store };
     }
 
     /// Returns the result of the requested backup, once it has ended.
     pub fn take_response(&mut self) -> Option<Result<Manifest, String>> {
-        self.response.take()
+        let Request::Answered(result) = &self.request else { return None };
+        let result = (**result).clone();
+        self.request = Request::None;
+        Some(result)
     }
 
     /// Starts no more backups, and uploads the remaining entries at once. Call this after the apply stage has ended.
@@ -309,7 +358,6 @@ impl Backups {
     /// Takes the applied entries from the feed, and returns the work that is due. Call this after each event and each tick.
     pub fn poll(&mut self, clock: &impl Clock, standing: Standing) -> Vec<Action> {
         self.standing = standing;
-        let was_archiving = self.chains.live().is_some();
         if standing.is_quarantined {
             self.chains.interrupt("this member's data is damaged");
             if let Step::Verified(..) = self.step {
@@ -324,8 +372,8 @@ impl Backups {
             // After an election, the members take their turns from the same moment.
             self.not_before = self.not_before.max(now);
         }
-        if was_archiving && self.chains.live().is_none() {
-            self.vacant_since = Some(now);
+        if self.archiver == Archiver::ThisMember && self.chains.live().is_none() {
+            self.archiver = Archiver::Nobody { since: now, store_lag: None };
         }
         let time = clock.time();
         self.monitor.check_clock(now, time);
@@ -334,9 +382,9 @@ impl Backups {
             self.survey_at = self.survey_at.min(now);
         }
         let is_unfit = standing.is_quarantined || now - self.current_at > TAKEOVER_GRACE;
-        if self.request.take_if(|request| is_unfit && !request.has_begun).is_some() {
-            self.response =
-                Some(Err("this member has no leader, a stalled disk or damaged data".to_owned()));
+        if is_unfit && matches!(self.request, Request::Waiting { .. }) {
+            let error = "this member has no leader, a stalled disk or damaged data";
+            self.request = Request::Answered(Box::new(Err(error.to_owned())));
         }
         let upload = self.chains.next_upload(now);
         let mut actions = Vec::from_iter(
@@ -351,9 +399,10 @@ impl Backups {
             {
                 actions.push(Action::Confirm);
             }
-            if self.settings.log_interval.is_some() && self.ask_peers_at.is_some_and(|at| at <= now)
+            if self.archiver != Archiver::NotWanted
+                && matches!(self.peer_query, PeerQuery::DueAt(at) if at <= now)
             {
-                self.ask_peers_at = None;
+                self.peer_query = PeerQuery::Running;
                 actions.push(Action::AskPeers);
             }
         }
@@ -367,7 +416,7 @@ impl Backups {
         match event {
             Event::PeersAsked(mut peers) => {
                 let interval = self.settings.log_interval.unwrap_or(PEER_INTERVAL_MAX);
-                self.ask_peers_at = Some(now + interval.min(PEER_INTERVAL_MAX));
+                self.peer_query = PeerQuery::DueAt(now + interval.min(PEER_INTERVAL_MAX));
                 self.merge_identities(&peers, now);
                 if self.identity.ignore_other_stores(&mut peers) {
                     self.survey_at = self.survey_at.min(now);
@@ -437,23 +486,20 @@ impl Backups {
         }
         match self.step {
             Step::Idle => {
-                let due =
-                    self.vacant_since.map_or(self.survey_at, |since| since.min(self.survey_at));
-                // The member that archives goes before the others, who know of it.
-                let turn = match self.chains.live() {
-                    Some(_) => 0,
-                    None if self.settings.log_interval.is_some() && self.vacant_since.is_none() => {
-                        standing.turn + 1
-                    }
-                    None => standing.turn,
+                // The member that archives goes before the others, who know of it. Without one, a survey is due at once.
+                let (due, turn) = match self.archiver {
+                    Archiver::ThisMember => (self.survey_at, 0),
+                    Archiver::Peer => (self.survey_at, standing.turn + 1),
+                    Archiver::Nobody { since, .. } => (self.survey_at.min(since), standing.turn),
+                    Archiver::NotWanted => (self.survey_at, standing.turn),
                 };
                 let at = due.max(self.not_before) + self.settings.turn_duration() * turn;
-                let is_due = at <= now || self.request.is_some();
+                let is_due = at <= now || self.request.is_open();
                 if !standing.is_current || !is_due {
                     return None;
                 }
-                if let Some(request) = &mut self.request {
-                    request.has_begun = true;
+                if let Request::Waiting { accepts_new_store } = self.request {
+                    self.request = Request::Running { accepts_new_store };
                 }
                 self.step = Step::Surveying(self.chains.live());
                 Some(Action::Survey)
@@ -497,15 +543,17 @@ impl Backups {
             self.chains.end_all();
         }
         let is_vacant = archivers().next().is_none() && self.chains.live().is_none();
-        if !is_vacant && self.vacant_since.is_some() {
+        let was_vacant = self.archiver.vacant_since().is_some();
+        if was_vacant && !is_vacant {
             // The member that has taken over may have left a gap.
             self.survey_at = self.survey_at.min(now);
         }
-        if is_vacant {
-            self.vacant_since.get_or_insert(now);
-        } else {
-            self.vacant_since = None;
-            self.store_lag = None;
+        if self.chains.live().is_some() {
+            self.archiver = Archiver::ThisMember;
+        } else if !is_vacant {
+            self.archiver = Archiver::Peer;
+        } else if !was_vacant {
+            self.archiver = Archiver::Nobody { since: now, store_lag: None };
         }
     }
 
@@ -526,7 +574,7 @@ impl Backups {
         self.status.backup_failures += 1;
         self.monitor.set(Problem::Backup, Some(error.clone()));
         if let Purpose::Continuation(_) = job.purpose
-            && (self.request.is_some() || self.backup_retry.failures() >= CONTINUATION_ATTEMPTS)
+            && (self.request.is_open() || self.backup_retry.failures() >= CONTINUATION_ATTEMPTS)
         {
             self.continuations.is_given_up = true;
         } else {
@@ -576,8 +624,8 @@ impl Backups {
     }
 
     fn respond(&mut self, result: Result<Manifest, String>) {
-        if self.request.take_if(|request| request.has_begun).is_some() {
-            self.response = Some(result);
+        if matches!(self.request, Request::Running { .. }) {
+            self.request = Request::Answered(Box::new(result));
         }
     }
 
@@ -597,8 +645,7 @@ impl Backups {
         self.monitor.set(Problem::Backup, None);
         let is_archiving = self.chains.live().is_some_and(|(live, _)| live == chain);
         if is_archiving {
-            self.vacant_since = None;
-            self.store_lag = None;
+            self.archiver = Archiver::ThisMember;
             if manifest.base.is_none() {
                 self.status.log_backup = Some((manifest.point.index, chain));
             }
@@ -650,12 +697,16 @@ impl Backups {
         self.status.is_archiving = self.chains.live().is_some()
             && now - self.current_at <= TAKEOVER_GRACE
             && waiting_since.is_none_or(|since| now - since <= lag_max);
-        // The segments of an ended chain no longer matter once a peer has continued it.
-        let waiting_since =
-            waiting_since.filter(|_| self.chains.live().is_some() || self.vacant_since.is_some());
-        let own_lag =
-            waiting_since.into_iter().chain(self.vacant_since).min().map(|since| now - since);
-        self.status.log_lag = own_lag.max(self.store_lag.map(|(at, lag)| lag + (now - at)));
+        let waited = waiting_since.map(|since| now - since);
+        self.status.log_lag = match self.archiver {
+            Archiver::ThisMember => waited,
+            // The segments of an ended chain no longer matter once a peer has continued it.
+            Archiver::Peer | Archiver::NotWanted => None,
+            Archiver::Nobody { since, store_lag } => {
+                let in_store = store_lag.map(|found| found.lag + (now - found.surveyed_at));
+                waited.max(in_store).max(Some(now - since))
+            }
+        };
         self.status.interruptions = self.chains.interruptions;
         self.status.archived_revision = self.chains.archived_revision;
     }

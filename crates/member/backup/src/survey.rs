@@ -6,8 +6,8 @@ use backup_format::{Base, Catalog, Chain, Gap, LOG_UPLOAD_GRACE};
 
 use super::schedule::{self, Decision, Situation};
 use super::{
-    Action, Backups, Job, Problem, Pruning, Purpose, SURVEY_INTERVAL_MAX, Step, Survey,
-    continuation,
+    Action, Archiver, Backups, Job, Problem, Pruning, Purpose, Request, SURVEY_INTERVAL_MAX, Step,
+    StoreLag, Survey, continuation,
 };
 
 impl Backups {
@@ -17,7 +17,7 @@ impl Backups {
     pub(super) fn surveyed(&mut self, mut survey: Survey, now: Duration) -> Option<Action> {
         self.merge_identities(&survey.peers, now);
         let accepts_new_store =
-            self.request.is_some_and(|request| request.has_begun && request.accepts_new_store);
+            matches!(self.request, Request::Running { accepts_new_store: true });
         if let Err(error) = self.identity.check_store(&survey.catalog, accepts_new_store) {
             self.survey_failed(Problem::StoreMissing, &error, now);
             return None;
@@ -119,7 +119,7 @@ impl Backups {
                 return None;
             }
             Decision::BackUp { with_log, prunes } => {
-                let leaves_gap = log_end.is_some() && self.vacant_since.is_some();
+                let leaves_gap = log_end.is_some() && self.archiver.vacant_since().is_some();
                 let purpose = if leaves_gap { Purpose::Fallback } else { Purpose::FullBackup };
                 work = Some((job(purpose, with_log, prunes), None));
             }
@@ -159,7 +159,7 @@ impl Backups {
     ) -> Situation {
         // If the WAL does not reach back to an entry, it does not reach any earlier one.
         let may_be_in_wal = |base: &Base| Some(base.point.index) > self.continuations.wal_lacks;
-        let is_requested = self.request.is_some_and(|request| request.has_begun);
+        let is_requested = matches!(self.request, Request::Running { .. });
         Situation {
             live: self.chains.live().map(|(id, _)| id),
             log_end: if self.continuations.is_given_up {
@@ -191,9 +191,12 @@ impl Backups {
             .rfind(|chain| chain.is_full_backup() && !chain.start().time.is_future(current.time));
         self.status.last_backup =
             last.map(|last| (last.start().time, last.manifest.stored_bytes()));
-        let end = own.iter().map(|chain| chain.end()).max();
-        let unarchived = end.filter(|end| self.vacant_since.is_some() && end.index < current.index);
-        self.store_lag = unarchived.map(|end| (now, current.time.since(end.time)));
+        if let Archiver::Nobody { store_lag, .. } = &mut self.archiver {
+            let end = own.iter().map(|chain| chain.end()).max();
+            let behind = end.filter(|end| end.index < current.index);
+            *store_lag =
+                behind.map(|end| StoreLag { surveyed_at: now, lag: current.time.since(end.time) });
+        }
         let (rules, retention) = self.settings.retention_in_force(survey);
         if rules != self.rules && rules != self.settings.policy().retention {
             tracing::warn!(retention = rules.keep, keep_daily = rules.daily, keep_weekly = rules.weekly, interval = ?Duration::from_millis(rules.interval_ms),
