@@ -160,12 +160,25 @@ fn in_place_reset_follows_doctor_for_a_member_that_a_plain_restore_has_left_out(
             site.peer_url(member)
         ));
     }
-    (0..3).for_each(|member| site.start(member, &[]));
+    let backups = format!("--backup-url={}", site.path("backups").display());
+    // A restored member does not start for the first time while the old one responds.
+    (0..2).for_each(|member| site.start(member, &[&backups]));
     site.wait_for_value(0, "saved");
+    site.start(2, &[&backups]);
     site.wait_until(2, "doctor names the cause", || {
         let report = site.doctor(0);
         report.contains("m2 was left out of the restore") && report.contains("etcdutl reset")
     });
+
+    // The backups of the restored cluster do not continue the timeline of the refused member.
+    let history_ids = |member| {
+        let file = site.data(member).join("member/backup-history.json");
+        site.wait_until(member, "it has history ids", || file.exists());
+        serde_json::from_slice::<Vec<String>>(&fs::read(&file).unwrap()).unwrap()
+    };
+    let refused = history_ids(2);
+    back_up(&site, 0);
+    assert!(history_ids(0).iter().all(|id| !refused.contains(id)));
 
     site.kill(2);
     succeeds(&site, 2, RESET, "may have later writes");

@@ -110,12 +110,21 @@ impl Actions {
         Ok(self.store.get_or_init(|| store))
     }
 
-    /// Also returns whether a voter has not responded.
+    /// Also returns whether a voter has not responded. A member that [continues other data](automation::origin) counts as silent: its
+    /// history ids would join the timelines from before and after a restore.
     async fn peers(&self) -> (Vec<Peer>, bool) {
         let handles = Arc::clone(&self.handles);
         let fetching = self.runtime.spawn(async move { peer_status::fetch(&handles.server).await });
         // The task fails only when the member's runtime shuts down.
-        let Ok(responses) = fetching.await else { return (Vec::new(), true) };
+        let Ok(mut responses) = fetching.await else { return (Vec::new(), true) };
+        let origin = self.handles.server.peers.origin.borrow().clone();
+        for (_, response) in &mut responses {
+            if let Some(status) = response.known()
+                && origin.conflict_with(self.settings.member_id.0, status).is_some()
+            {
+                *response = PeerStatus::Unreachable;
+            }
+        }
         let known = self.handles.server.cluster.get();
         let has_silent_voter = responses
             .iter()
