@@ -88,6 +88,14 @@ impl Capture {
         Ok(self)
     }
 
+    /// See [`Backlog::new_terms`].
+    pub(super) fn new_terms(&self) -> Vec<(u64, u64)> {
+        match &self.content {
+            Content::Database(..) => Vec::new(),
+            Content::Entries(backlog) => backlog.new_terms(),
+        }
+    }
+
     /// Returns the content, and a manifest without its hash and with an estimate of its size.
     #[must_use]
     pub fn open(self, settings: &Settings) -> (Manifest, Chunks) {

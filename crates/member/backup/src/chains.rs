@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::coverage::Coverage;
 use super::feed::{AppliedEntry, Feed};
 use super::retry::Retry;
-use super::{Clock, Settings, continuation, secrets};
+use super::{Capture, Clock, Settings, continuation, secrets};
 
 /// Longest delay after a failed upload.
 const UPLOAD_DELAY_MAX: Duration = Duration::from_secs(10);
@@ -257,8 +257,15 @@ impl Chains {
     }
 
     /// Starts the log of a captured backup, unless it was not prepared or was interrupted since.
-    pub(super) fn begin(&mut self, id: ChainId, start: Point, term: u64, now: Duration) {
+    pub(super) fn begin(&mut self, capture: &Capture, now: Duration) {
         let Some(held) = self.held.take() else { return };
+        let Capture { chain: id, point: start, term, .. } = *capture;
+        // A reader takes the highest mark for the term of the chain's end, so the newest mark goes first.
+        let marks = capture.new_terms().into_iter().rev().map(|(index, term)| Waiting {
+            name: Name::Term(id, index, term),
+            bytes: Bytes::new(),
+            since: now,
+        });
         let mut chain = Chain {
             id,
             is_published: false,
@@ -267,7 +274,7 @@ impl Chains {
             last_request: None,
             term,
             building_since: now,
-            waiting: VecDeque::new(),
+            waiting: marks.collect(),
             timed_until: start.time,
             untimed: None,
             uploaded: start,

@@ -149,6 +149,12 @@ impl Backlog {
         Ok(Self { base, wal, ranges: ranges.into() })
     }
 
+    /// Returns the first index and the number of each term that begins in the unread entries.
+    pub(super) fn new_terms(&self) -> Vec<(u64, u64)> {
+        let later = self.ranges.iter().filter(|(_, term)| *term != self.base.term);
+        later.map(|(range, term)| (*range.start(), *term)).collect()
+    }
+
     /// Returns the records of the next entries, without their secrets.
     pub(super) fn read(
         &mut self,

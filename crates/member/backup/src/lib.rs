@@ -442,7 +442,7 @@ impl Backups {
                     ..capture.writer
                 };
                 self.step = Step::Publishing(job, capture.chain, now);
-                self.chains.begin(capture.chain, capture.point, capture.term, now);
+                self.chains.begin(&capture, now);
                 return Some(Action::Publish(capture, self.identity.marker));
             }
             Event::Captured(Err(error)) | Event::Published(Err(error)) => {
