@@ -8,6 +8,7 @@
 //! ```text
 //!  top level + manifests ──► Catalog ──► scope      which logs have to be listed too
 //!                                   ├──► timeline   which chains share a history
+//!                                   ├──► fork       which chains in a timeline are from a copy
 //!                                   ├──► plan       which objects restore a target
 //!                                   └──► prune      which objects can be deleted
 //! ```
@@ -22,6 +23,7 @@
 mod catalog;
 mod chain;
 mod continuation;
+mod fork;
 mod history;
 mod lineage;
 mod manifest;
@@ -41,6 +43,7 @@ mod v2_appendix;
 pub use catalog::{Catalog, Damage, Object, Problem};
 pub use chain::{Chain, LogSummary};
 pub use continuation::{Base, EntryDecoder, RequestMark};
+pub use fork::{CommittedEntry, OwnHistory};
 pub use history::HistoryIds;
 pub use lineage::{Branch, KnownStore, Lineage, MemberState, Origin, Parent, Predecessor, Written};
 pub use manifest::{MANIFEST_BYTES_MAX, Manifest, SnapshotCheck, Stored, Writer};

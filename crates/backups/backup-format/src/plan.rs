@@ -101,7 +101,7 @@ impl Catalog {
     ///
     /// 1. An intact part of a chain contains the target.
     /// 2. For a time, the clocks do not conflict there.
-    /// 3. The target can mean only one timeline, or `only` chooses one.
+    /// 3. The target can mean only one timeline, or `only` chooses one. The same holds for the two sides of a fork.
     /// 4. No damaged chain may be the one that the operator means: another cluster's or, for the latest state, a later one.
     ///
     /// For example, chain A has the revisions 10 to 40, and chain B has 60 to 80. Revision 30 comes from A, and 50 is refused. If B's
@@ -114,6 +114,9 @@ impl Catalog {
         let mut problems = Vec::from_iter(&self.problems);
         if let Some(only) = only {
             chains.retain(|chain| self.depends_on(chain.id(), only));
+            if let Some(named) = self.chain(only) {
+                chains.retain(|chain| chain.id() == only || !self.are_forked(named, chain));
+            }
             // A continuation without a manifest may continue any chain.
             problems.retain(|problem| {
                 self.depends_on(problem.chain, only) || self.has_unknown_base(problem.chain)
@@ -148,6 +151,16 @@ impl Catalog {
             Some(_) => first,
             None => self.choose(&candidates, target).map_err(ambiguous)?,
         };
+        for &other in &chains {
+            if other.timeline == chain.timeline
+                && other.id() != chain.id()
+                && self.contains(other, target)
+                && self.are_forked(chain, other)
+            {
+                let choices = choices(&[other, chain]);
+                return Err(PlanError::Ambiguous { target, cause: Ambiguity::Timelines, choices });
+            }
+        }
         if problems.iter().any(|problem| self.is_of_unknown_history(problem, chain)) {
             return Err(ambiguous(Ambiguity::Timelines));
         }

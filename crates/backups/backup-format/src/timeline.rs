@@ -109,13 +109,6 @@ impl Catalog {
         self.successor(&Vec::from_iter(1..=self.timeline_count()))
     }
 
-    /// Returns the chain that was written to last, by any cluster or by this one.
-    #[must_use]
-    pub fn last_written(&self, cluster_id: Option<ids::ClusterId>) -> Option<&Chain> {
-        let counts = |chain: &&Chain| cluster_id.is_none_or(|id| id == chain.manifest.cluster_id);
-        self.chains.iter().filter(counts).max_by_key(|chain| (chain.end().time, chain.end().index))
-    }
-
     /// Returns the timeline that was current at this time.
     pub(crate) fn timeline_at(&self, time: Time) -> Option<usize> {
         // An unrelated cluster may have existed before its first backup.
@@ -149,7 +142,8 @@ impl Catalog {
     }
 
     /// Returns the timelines that restores connect with this one, including itself.
-    pub(crate) fn family(&self, timeline: usize) -> BTreeSet<usize> {
+    #[must_use]
+    pub fn family(&self, timeline: usize) -> BTreeSet<usize> {
         let (mut family, mut unvisited) = (BTreeSet::from([timeline]), vec![timeline]);
         while let Some(known) = unvisited.pop() {
             let is_related =

@@ -1,11 +1,11 @@
 //! Watches whether the old cluster still writes to its backups. It then runs, although this machine cannot reach it.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use automation::recovery::Refusal;
-use backup_format::{Catalog, Chain, Point, Scope, Target};
+use backup_format::{Catalog, Chain, ChainId, OwnHistory, Point, Scope, Target};
 use cmdline::{Failure, Flags};
-use ids::ClusterId;
 
 use super::member::Stopped;
 use super::peers::Others;
@@ -18,11 +18,41 @@ const UPLOAD_MARGIN: Duration = Duration::from_secs(3);
 const WAIT_MAX: Duration = Duration::from_secs(35);
 const POLL: Duration = Duration::from_secs(1);
 
-/// The end of the backups when the command began.
+/// What is known about the cluster that the command replaces. A store may also get the uploads of a clone, or of an unrelated cluster.
+#[derive(Default)]
+pub(super) struct OldCluster {
+    /// The record in the member's data. It is empty without data.
+    pub(super) history: OwnHistory,
+    /// The chain that is restored.
+    pub(super) source: Option<ChainId>,
+    /// The members in the settings and in the data.
+    pub(super) names: Vec<String>,
+}
+
+impl OldCluster {
+    /// Returns its chain that was written to last.
+    ///
+    /// Its chains are those of the member's data. If the restored chain is not among them, the timelines that restores connect with that
+    /// chain count too. Only if neither the data nor the restored chain is in the store do the names of the writers decide.
+    fn last_written<'c>(&self, catalog: &'c Catalog) -> Option<&'c Chain> {
+        let mut chains = self.history.chains(catalog);
+        let timelines = match self.source.and_then(|id| catalog.chain(id)) {
+            Some(source) if !chains.contains(&source) => catalog.family(source.timeline),
+            None if chains.is_empty() => {
+                let is_named = |chain: &&Chain| self.names.contains(&chain.manifest.member_name);
+                catalog.chains.iter().filter(is_named).map(|chain| chain.timeline).collect()
+            }
+            Some(_) | None => BTreeSet::new(),
+        };
+        chains.extend(catalog.chains.iter().filter(|chain| timelines.contains(&chain.timeline)));
+        chains.into_iter().max_by_key(|chain| (chain.end().time, chain.end().index))
+    }
+}
+
+/// The end of the old cluster's backups when the command began.
 pub(super) struct Watch<'a> {
     access: &'a Access,
-    /// The only cluster whose uploads count.
-    cluster_id: Option<ClusterId>,
+    cluster: OldCluster,
     end: Option<Point>,
     /// The time by which a cluster that has writes uploads again.
     due: Instant,
@@ -33,12 +63,13 @@ impl<'a> Watch<'a> {
     /// after a real loss rarely waits. Nor does a planned restore wait that long, in which the other machines are up.
     pub(super) fn begin(
         member: &Stopped,
-        (access, cluster_id): (&'a Access, Option<ClusterId>),
+        access: &'a Access,
+        cluster: OldCluster,
         others: Others,
         flags: &Flags,
     ) -> Result<Self, Failure> {
         let catalog = list(access, flags)?;
-        let end = catalog.last_written(cluster_id).map(Chain::end);
+        let end = cluster.last_written(&catalog).map(Chain::end);
         let interval = member.config().backup.as_ref().and_then(|backup| backup.log_interval);
         let intervals = others.silent_intervals();
         let wait = interval.zip(end).map(|(interval, end)| {
@@ -46,7 +77,7 @@ impl<'a> Watch<'a> {
             pause_max.saturating_sub(catalog.now.since(end.time))
         });
         let due = Instant::now() + wait.unwrap_or_default().min(WAIT_MAX);
-        Ok(Self { access, cluster_id, end, due })
+        Ok(Self { access, cluster, end, due })
     }
 
     /// Refuses if the next upload comes.
@@ -65,7 +96,7 @@ impl<'a> Watch<'a> {
     pub(super) fn check(&self, member: &Stopped, flags: &Flags) -> Outcome {
         let catalog = list(self.access, flags)?;
         let mark = |point: Point| (point.time, point.index);
-        match catalog.last_written(self.cluster_id) {
+        match self.cluster.last_written(&catalog) {
             Some(chain) if Some(mark(chain.end())) > self.end.map(mark) => {
                 let writer = chain.manifest.member_name.clone();
                 Err(steps::refused(&member.installed, &Refusal::BackupsGrow { writer }))

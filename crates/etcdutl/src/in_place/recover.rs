@@ -3,12 +3,12 @@
 //! A store that cannot be compared may have more, and its writes cannot be merged in later. So that stops the command.
 
 use automation::recovery::{self, Choice};
-use backup_format::{Catalog, Chain, MemberState, PlanError, Scope, Target};
+use backup_format::{Catalog, Chain, MemberState, OwnHistory, PlanError, Scope, Target};
 use bootstrap::quorum_loss::{Loss, RecoverOptions, Recovery};
 use cmdline::{Failure, Flags};
 
 use super::data::{Data, OwnData, own_paths};
-use super::growth::Watch;
+use super::growth::{OldCluster, Watch};
 use super::member::{self, NewCluster, Stopped, peer_urls};
 use super::restore::{Bump, from_archive};
 use super::{confirm, peers, report};
@@ -21,6 +21,7 @@ use crate::{Invocation, Outcome, print};
 struct Backups {
     access: Access,
     archive: Archive,
+    history: OwnHistory,
     /// The chain that reaches furthest.
     last: Chain,
     /// The same, for the decision.
@@ -82,12 +83,8 @@ pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
     let choice = recovery::choose(&data.facts, backups.as_ref().map(|backups| backups.facts))
         .map_err(|refusal| member.refused(&refusal))?;
     let Some(backups) = &backups else { return from_data(&member, &data, None, bump, flags) };
-    let watch = Watch::begin(
-        &member,
-        (&backups.access, Some(backups.last.manifest.cluster_id)),
-        others,
-        flags,
-    )?;
+    let cluster = OldCluster { history: backups.history.clone(), ..OldCluster::default() };
+    let watch = Watch::begin(&member, &backups.access, cluster, others, flags)?;
     watch.wait(&member, flags)?;
     match choice {
         Choice::Backups => from_backups(&member, &data, (backups, &watch), bump, flags),
@@ -186,7 +183,7 @@ fn read_backups(member: &Stopped, data: &Data, flags: &Flags) -> Result<Option<B
 fn find_backups(member: &Stopped, data: &Data, flags: &Flags) -> Result<Option<Backups>, Failure> {
     let mut histories = Vec::new();
     for content in data.survey.contents() {
-        let history = History::read(&content.path);
+        let history = History::read(&content.path, &data.survey);
         histories.extend(
             history
                 .map_err(|error| Failure::error(format!("{}: {error}", content.path.display())))?,
@@ -203,8 +200,9 @@ fn find_backups(member: &Stopped, data: &Data, flags: &Flags) -> Result<Option<B
     archive.list_logs(Scope::Restore(Target::Latest))?;
     let catalog = &archive.catalog;
 
-    let own_chains = histories.iter().filter_map(|history| history.last_chain(catalog));
-    let Some(last) = own_chains.max_by_key(|chain| chain.end()).cloned() else {
+    let ends =
+        histories.iter().filter_map(|history| Some((&history.own, history.last_chain(catalog)?)));
+    let Some((history, last)) = ends.max_by_key(|(_, chain)| chain.end()) else {
         return Err(match catalog.plan(Target::Latest, None) {
             Err(error) if catalog.chains.is_empty() => archive.explain(&error),
             Ok(_) | Err(_) => Failure::error(format!(
@@ -215,21 +213,36 @@ fn find_backups(member: &Stopped, data: &Data, flags: &Flags) -> Result<Option<B
     };
     let is_replaced = catalog.current_timeline().is_some_and(|current| current != last.timeline);
     let facts = recovery::Backups {
-        end: data.backup_end(&last),
+        end: data.backup_end(last),
         are_replaced: is_replaced
             && !flags.bool("skip-own-data")
             && !flags.bool("discard-later-cluster"),
     };
-    if !facts.are_replaced {
-        check_nothing_hidden(catalog, &last).map_err(|error| archive.explain(&error))?;
+    if let Some(copy) = catalog.chains.iter().rfind(|chain| history.is_of_copy(catalog, chain)) {
+        let text = format!("chain {}, which is from a copy of this cluster", copy.id());
+        report("Ignored", &text)?;
     }
-    Ok(Some(Backups { access, archive, last, facts }))
+    if !facts.are_replaced {
+        if facts.end.has_more_than(data.facts.last_index) && !history.is_on_own_side(catalog, last)
+        {
+            return Err(Failure::error(format!(
+                "a copy of this cluster has written to {} too, and may have written chain {}. Find the last chain of this cluster with \
+                 `{}`, and restore it with `etcdutl snapshot restore --in-place --chain CHAIN`.",
+                access.url,
+                last.id(),
+                archive.list_command
+            )));
+        }
+        check_nothing_hidden(catalog, history).map_err(|error| archive.explain(&error))?;
+    }
+    let last = last.clone();
+    Ok(Some(Backups { access, archive, history: history.clone(), last, facts }))
 }
 
-/// Fails if a damaged or unreadable chain may reach further than `last`.
-fn check_nothing_hidden(catalog: &Catalog, last: &Chain) -> Result<(), Box<PlanError>> {
+/// Fails if a damaged or unreadable chain may reach further than the usable ones of this history.
+fn check_nothing_hidden(catalog: &Catalog, history: &OwnHistory) -> Result<(), Box<PlanError>> {
     let mut own = catalog.clone();
-    own.prefer_cluster(last.manifest.cluster_id);
+    own.retain(|manifest| history.shares_timeline(manifest));
     if !own.problems.is_empty() {
         own.plan(Target::Latest, None)?;
     }
@@ -246,12 +259,9 @@ fn from_backups(
     // The download waits longer for the store than the comparison.
     let mut archive = Archive::open_with(&backups.access, flags, RESTORE_RETRY_TIMEOUT)?;
     archive.chain = Some(backups.last.id());
-    let plan = archive.plan(Target::Latest)?.map_err(|error| archive.explain(&error))?;
-    if plan.end().index < backups.facts.end.index {
-        return Err(Failure::error(
-            "the backups have changed while they were read: repeat the command",
-        ));
-    }
+    // The latest state could be that of a copy which continues this chain.
+    let target = Target::Index(backups.facts.end.index);
+    let plan = archive.plan(target)?.map_err(|error| archive.explain(&error))?;
     let mut lines = vec![format!(
         "{} becomes a new cluster of one, from the backups, which have more than its data.",
         member.config().name

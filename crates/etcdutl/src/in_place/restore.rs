@@ -4,17 +4,18 @@
 //! member's own data has more.
 
 use automation::recovery;
-use backup_format::{Plan, Target};
+use backup_format::{OwnHistory, Plan, Target};
 use bootstrap::RestoreOptions;
 use cmdline::{Failure, Flags};
 use launch::Installed;
 
 use super::data::OwnData;
-use super::growth::Watch;
+use super::growth::{OldCluster, Watch};
 use super::member::{self, NewCluster, Stopped, peer_urls};
 use super::{confirm, peers, report};
 use crate::archived::{self, Access, Archive, STORE_FLAGS};
 use crate::input::Input;
+use crate::recover::backups::History;
 use crate::{Invocation, Outcome, print};
 
 /// The number that a new cluster adds to its revision.
@@ -70,9 +71,11 @@ pub(super) fn restore(invocation: &Invocation<'_>) -> Outcome {
         member.config().name
     )];
     let source = open_source(&member.installed, invocation)?;
+    let mut cluster = old_cluster(&member, &own);
     if let Source::Store(stored) = &source {
+        cluster.source = Some(stored.plan.last().chain);
         if stored.plan.target == Target::Latest {
-            check_own_data_has_no_more(&member, &own, &stored.archive, &stored.plan)?;
+            check_own_data_has_no_more(&member, &own, &cluster.history, stored)?;
             lines.push(
                 "If another member still has its data, run `etcdutl recover --in-place` there instead."
                     .to_owned(),
@@ -85,7 +88,7 @@ pub(super) fn restore(invocation: &Invocation<'_>) -> Outcome {
     // Whatever the source is, the member's own store counts. A rehearsal reads one that is not its own, while a cluster writes to it.
     let own_store = Access::of_member(&member.installed);
     let watch =
-        own_store.as_ref().map(|access| Watch::begin(&member, (access, None), others, flags));
+        own_store.as_ref().map(|access| Watch::begin(&member, access, cluster, others, flags));
     let watch = match watch.transpose() {
         Ok(watch) => watch,
         // The restore must not depend on a store that it does not read.
@@ -109,6 +112,18 @@ pub(super) fn restore(invocation: &Invocation<'_>) -> Outcome {
             check().and_then(|()| from_file(&member, old.as_ref(), file, bump, flags))
         }
     }
+}
+
+fn old_cluster(member: &Stopped, own: &OwnData) -> OldCluster {
+    let mut cluster = OldCluster::default();
+    cluster.names.extend(member.config().initial_cluster.iter().map(|(name, _)| name.clone()));
+    let Some(data) = own.usable() else { return cluster };
+    cluster.names.extend(data.facts.members.iter().map(|row| row.name.clone()));
+    // A damaged record counts as missing: this command is the way out of damage.
+    if let Ok(Some(history)) = History::read(&member.config().data_dir, &data.survey) {
+        cluster.history = history.own;
+    }
+    cluster
 }
 
 /// Frees the key index of the data's database.
@@ -184,14 +199,20 @@ fn open_source(installed: &Installed, invocation: &Invocation<'_>) -> Result<Sou
 fn check_own_data_has_no_more(
     member: &Stopped,
     own: &OwnData,
-    archive: &Archive,
-    plan: &Plan,
+    history: &OwnHistory,
+    Stored { archive, plan }: &Stored,
 ) -> Outcome {
     let Some(data) = own.usable() else { return Ok(()) };
     let is_same_cluster = data.facts.end.cluster_id == Some(plan.last().cluster_id.0);
     let chain = archive.catalog.chain(plan.last().chain).filter(|_| is_same_cluster);
     let end = (plan.end().revision, chain.map(|chain| data.backup_end(chain)));
     let flags = format!("--chain {} --to-index {}", plan.last().chain, plan.end().index);
+    if chain.is_some_and(|chain| history.is_of_copy(&archive.catalog, chain)) {
+        return Err(Failure::error(format!(
+            "nothing was changed, because that backup is from a copy of this cluster, and lacks entries of this member's data.\nTo \
+             restore it all the same, add {flags}. To keep the data, run:\n  etcdutl recover --in-place"
+        )));
+    }
     recovery::check_restore_of_latest(&data.facts, &peer_urls(member.config()), end, flags)
         .map_err(|refusal| member.refused(&refusal))
 }

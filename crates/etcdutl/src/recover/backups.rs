@@ -5,7 +5,7 @@ use std::path::Path;
 
 use automation::recovery::BackupEnd;
 use backend::OwnFile;
-use backup_format::{Catalog, Chain, ChainId, HistoryIds, MemberState, Point, Scope, Target};
+use backup_format::{Catalog, Chain, ChainId, MemberState, OwnHistory, Point, Scope, Target};
 use backup_store::{BlockingStore, Identities, Location, Options, Store};
 use bootstrap::quorum_loss::Survey;
 use vfs::real::RealDir;
@@ -17,7 +17,7 @@ use crate::log;
 pub(super) struct Backups {
     pub(super) url: String,
     catalog: Catalog,
-    /// The old cluster's chain that reaches furthest.
+    /// The old cluster's chain that reaches furthest, unless that may be from a copy of the cluster.
     last: Option<(ChainId, BackupEnd)>,
 }
 
@@ -29,10 +29,12 @@ impl Backups {
             let fields = [("error", log::text(&error.to_string()))];
             log::warn(CALLER, "cannot compare the result with the backups", &fields);
         };
-        let history = History::read(data).map_err(warn).ok()??;
+        let history = History::read(data, survey).map_err(warn).ok()??;
         let url = history.store()?.clone();
         let catalog = list_folder(&url).map_err(warn).unwrap_or_default();
-        let last = history.last_chain(&catalog).map(|chain| (chain.id(), end_of(chain, survey)));
+        let last =
+            history.last_chain(&catalog).filter(|last| history.own.is_on_own_side(&catalog, last));
+        let last = last.map(|chain| (chain.id(), end_of(chain, survey)));
         Some(Self { url, catalog, last })
     }
 
@@ -73,19 +75,22 @@ pub(super) fn furthest(stores: &[Backups], index: u64) -> Option<&Backups> {
 /// The records of a data directory about the backups of its cluster.
 pub(crate) struct History {
     state: MemberState,
-    ids: HistoryIds,
+    pub(crate) own: OwnHistory,
 }
 
 impl History {
     /// Returns `None` if the member has never run with backups.
-    pub(crate) fn read(data: &Path) -> Result<Option<Self>, Box<dyn Error>> {
+    pub(crate) fn read(data: &Path, survey: &Survey) -> Result<Option<Self>, Box<dyn Error>> {
         let dir = RealDir::open(data.join("member"))?;
         let Some(state) = OwnFile::BackupState.read(&*dir)? else { return Ok(None) };
         let Some(ids) = OwnFile::BackupHistory.read(&*dir)? else { return Ok(None) };
-        Ok(Some(Self {
-            state: serde_json::from_slice(&state)?,
+        let state: MemberState = serde_json::from_slice(&state)?;
+        let own = OwnHistory {
             ids: serde_json::from_slice(&ids)?,
-        }))
+            branch: state.origin.lineage.branch,
+            committed: survey.committed_entries(),
+        };
+        Ok(Some(Self { state, own }))
     }
 
     /// Returns the URL of the store that the member has used last.
@@ -96,14 +101,9 @@ impl History {
         }
     }
 
-    /// Returns this cluster's chain that reaches furthest. The cluster ID cannot tell which are its own: a cluster that is
-    /// bootstrapped again gets the same one.
+    /// Returns this cluster's chain that reaches furthest.
     pub(crate) fn last_chain<'c>(&self, catalog: &'c Catalog) -> Option<&'c Chain> {
-        let is_own = |chain: &&Chain| {
-            chain.manifest.history_ids.overlaps(&self.ids)
-                && chain.manifest.branch() == self.state.origin.lineage.branch
-        };
-        catalog.chains.iter().filter(is_own).max_by_key(|chain| chain.end())
+        self.own.chains(catalog).into_iter().max_by_key(|chain| chain.end())
     }
 }
 

@@ -179,7 +179,10 @@ fn backups(report: &Report<'_>) -> Vec<String> {
                  steps below, and keep the old directories until that has worked. Begin with:",
                 end.index
             ),
-            format!("  etcdutl snapshot restore {url} --chain {chain} --dry-run"),
+            format!(
+                "  etcdutl snapshot restore {url} --chain {chain} --to-index {} --dry-run",
+                end.index
+            ),
         ],
         None if matches!(report.recovery.loss, Loss::None) => Vec::new(),
         None if store.is_compared() => vec![format!("The backups in {url} have no later writes.")],

@@ -97,7 +97,7 @@ pub enum PlanError {
         target: Target,
         /// The reason.
         cause: Ambiguity,
-        /// A chain of each timeline that has the target.
+        /// A chain of each timeline that has the target, or of each side of a fork.
         choices: Vec<Choice>,
     },
     /// Two clocks disagree about the target's time.

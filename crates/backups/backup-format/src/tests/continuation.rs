@@ -156,3 +156,47 @@ fn deleting_a_chain_deletes_only_the_chains_that_continue_it() {
         assert_eq!(archive.catalog().problems, []);
     }
 }
+
+/// The original has the entries up to 30 in term 2. Its copy has elected a leader after entry 20, and continues the log from there.
+fn forked() -> (Archive, [ChainId; 2]) {
+    let mut archive = Archive::default();
+    let original = archive.chain(1, point(10, 10, 0), 2);
+    let copy = archive.continuation((original, 1), point(40, 40, 30), 1);
+    for (id, term) in [(original, 2), (copy, 3)] {
+        let manifest = archive.record(id, 1, &Origin::default());
+        let manifest = Manifest { term, writer: Some(Writer::default()), ..manifest };
+        archive.put(Name::Manifest(id), manifest.encode());
+    }
+    archive.put(Name::Term(copy, 21, 3), "");
+    (archive, [original, copy])
+}
+
+#[test]
+fn restore_needs_a_chain_to_choose_a_side_of_a_fork() {
+    let (archive, ids) = forked();
+    let catalog = archive.catalog();
+    assert_eq!(catalog.timeline_count(), 1);
+    for target in [Target::Latest, Target::Revision(25)] {
+        assert!(matches!(catalog.plan(target, None), Err(PlanError::Ambiguous { .. })));
+    }
+    assert!(catalog.plan(Target::Revision(15), None).is_ok());
+    assert_eq!(ids.map(|id| catalog.plan(Target::Latest, Some(id)).unwrap().last().chain), ids);
+}
+
+#[test]
+fn data_tells_its_side_of_a_fork_once_it_has_committed_an_entry_after_it() {
+    let (archive, ids @ [original, copy]) = forked();
+    let catalog = archive.catalog();
+    for (index, term, chains, sides) in [
+        (20, 2, &ids[..], [false, false]),
+        (21, 2, &[original][..], [true, false]),
+        (21, 3, &[copy][..], [false, true]),
+    ] {
+        let committed = vec![CommittedEntry { index, term }];
+        let own = OwnHistory { ids: HistoryIds::new(1), branch: Branch::default(), committed };
+        assert_eq!(Vec::from_iter(own.chains(&catalog).into_iter().map(Chain::id)), chains);
+        assert_eq!(ids.map(|id| own.is_on_own_side(&catalog, catalog.chain(id).unwrap())), sides);
+    }
+    let unrelated = OwnHistory { ids: HistoryIds::new(2), ..OwnHistory::default() };
+    assert!(unrelated.chains(&catalog).is_empty());
+}

@@ -56,13 +56,3 @@ fn survey_lists_no_log_of_another_cluster() {
     archive.chain(2, point(50, 50, 50), 1);
     assert_eq!(archive.list(Scope::Survey(ClusterId(1)), at(HOUR)).1, 1);
 }
-
-#[test]
-fn last_written_chain_is_that_of_the_named_cluster() {
-    let mut archive = Archive::default();
-    let older = archive.chain(1, point(10, 10, 10), 1);
-    let newer = archive.chain(2, point(5, 5, 50), 1);
-    let catalog = archive.catalog();
-    let last = |cluster_id| catalog.last_written(cluster_id).map(Chain::id);
-    assert_eq!([last(None), last(Some(ClusterId(1)))], [Some(newer), Some(older)]);
-}

@@ -101,6 +101,17 @@ impl CommittedTerms {
     }
 }
 
+/// Returns the first and the last entry of each term that are known to be committed.
+pub(super) fn committed_entries(sources: &[Examined]) -> Vec<backup_format::CommittedEntry> {
+    let mut entries = Vec::new();
+    for (term, range) in CommittedTerms::collect(sources).0 {
+        for index in [range.first.index, range.last.index] {
+            entries.push(backup_format::CommittedEntry { index, term });
+        }
+    }
+    entries
+}
+
 /// Refuses sources with conflicting histories.
 ///
 /// Entries with the same index and term must be equal, and the committed entries of a term must precede those of every later term.

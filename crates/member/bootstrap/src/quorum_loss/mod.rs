@@ -285,6 +285,12 @@ impl Survey {
         self.term(index).filter(|_| index > self.plan.commit)
     }
 
+    /// Returns the first and the last entry of each term that are known to be committed.
+    #[must_use]
+    pub fn committed_entries(&self) -> Vec<backup_format::CommittedEntry> {
+        history::committed_entries(&self.sources)
+    }
+
     /// Returns the result that [`Survey::write`] would have. Writes nothing.
     ///
     /// # Errors

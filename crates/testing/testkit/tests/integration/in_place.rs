@@ -480,6 +480,50 @@ fn in_place_recovery_prefers_the_backups_to_a_longer_log_of_a_deposed_leader() {
 }
 
 #[test]
+fn in_place_commands_do_not_take_the_backups_of_a_clone() {
+    let mut site = Site::new(2, &[]);
+    let url = format!("--backup-url={}", site.path("backups").display());
+    let backups = [&url, "--backup-log", "--backup-log-interval=1s"];
+    let run = |site: &mut Site, value: &str, count: usize| {
+        (0..2).for_each(|member| site.start(member, &[]));
+        (0..count).for_each(|_| put(site, 0, value));
+        (0..2).for_each(|member| site.stop(member));
+    };
+    (0..2).for_each(|member| site.start(member, &backups));
+    put(&site, 0, "first");
+    back_up(&site, 0);
+    (0..2).for_each(|member| site.stop(member));
+    let clones = [site.path("clone-0"), site.path("clone-1")];
+    for (member, clone) in clones.iter().enumerate() {
+        let copied = Command::new("cp").arg("-a").arg(site.data(member)).arg(clone).status();
+        assert!(copied.unwrap().success());
+    }
+    run(&mut site, "own", 9);
+    fs::rename(site.data(0), site.path("original")).unwrap();
+    site.lose_data(1);
+
+    // The clone has an election among the original's entries. It passes their end before it uploads anything.
+    for (member, clone) in clones.iter().enumerate() {
+        fs::rename(clone, site.data(member)).unwrap();
+    }
+    run(&mut site, "clone", 1);
+    run(&mut site, "clone", 15);
+    (0..2).for_each(|member| site.start(member, &backups));
+    testenv::wait_until("the clone continues the log", || {
+        (0..2).any(|member| site.log(member).contains("continued the archived log"))
+    });
+    (0..2).for_each(|member| site.stop(member));
+    site.lose_data(0);
+    fs::rename(site.path("original"), site.data(0)).unwrap();
+
+    refuses(&site, 0, RESTORE, "from a copy of this cluster");
+    let output = succeeds(&site, 0, RECOVER, "from the data");
+    assert!(output.contains("from a copy of this cluster"), "{output}");
+    site.start(0, &[]);
+    site.wait_for_value(0, "own");
+}
+
+#[test]
 fn in_place_restore_refuses_while_the_own_store_grows_but_a_rehearsal_goes_on() {
     let mut site = Site::new(1, &[]);
     let store = site.path("backups");
@@ -489,6 +533,8 @@ fn in_place_restore_refuses_while_the_own_store_grows_but_a_rehearsal_goes_on() 
     site.start(0, &backups);
     put(&site, 0, "v");
     back_up(&site, 0);
+    let file = site.path("snapshot.db").display().to_string();
+    site.ctl(0, &format!("snapshot save {file}")).unwrap();
     // This machine knows no address of the running member.
     let other = site.add_machine();
     let alone = format!("--initial-cluster=m1={}", site.peer_url(other));
@@ -497,7 +543,7 @@ fn in_place_restore_refuses_while_the_own_store_grows_but_a_rehearsal_goes_on() 
     site.lose_data(other);
 
     let is_done = std::sync::atomic::AtomicBool::new(false);
-    let (refused, rehearsed) = std::thread::scope(|scope| {
+    let (refused, rehearsed, unrelated) = std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(std::sync::atomic::Ordering::Relaxed) {
                 put(&site, 0, "v");
@@ -507,9 +553,13 @@ fn in_place_restore_refuses_while_the_own_store_grows_but_a_rehearsal_goes_on() 
         let refused = site.utl_on(other, RESTORE);
         fs::write(site.data(other).with_extension("service"), unit).unwrap();
         let rehearsed = site.utl_on(other, &format!("{RESTORE} {}", store.display()));
+        // Neither its data, nor its source, nor its settings connect it with the cluster that uploads.
+        add_to_unit(&site, other, &format!("{} --backup-log", backups[0]));
+        let unrelated = site.utl_on(other, &format!("{RESTORE} {file}"));
         is_done.store(true, std::sync::atomic::Ordering::Relaxed);
-        (refused, rehearsed)
+        (refused, rehearsed, unrelated)
     });
+    assert!(unrelated.unwrap().contains("only member"));
     assert!(refused.unwrap_err().contains("m0 has just written to its backups"));
     assert!(rehearsed.unwrap().contains("ANOTHER CLUSTER: m0 wrote it"));
     site.start(other, &[&alone]);
