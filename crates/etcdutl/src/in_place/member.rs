@@ -173,7 +173,8 @@ impl Stopped {
             recovery::check_alone(&responses, None).map_err(|refusal| self.refused(&refusal))?;
             self.warn_of_strangers(&cluster.old_members, &former_peers)?;
             let NewCluster { source, first_revision, .. } = cluster;
-            let record = serde_json::to_vec(&Recovered { former_peers, source, first_revision });
+            let record =
+                serde_json::to_vec(&Recovered::new(old, former_peers, source, first_revision));
             write_own_file(staging, OwnFile::Recovered, &record.map_err(Failure::error)?)?;
             Ok(cluster)
         })?;

@@ -269,14 +269,11 @@ fn from_file(
         let restored = file
             .read(|source| bootstrap::restore_stream(source, target, &options))?
             .map_err(Failure::error)?;
-        let state = restored
-            .revisions
-            .map_or("the file".to_owned(), |(before, _)| format!("revision {before}"));
-        // Without a bump, the revision is unknown. No data is at revision 0, so nothing is then compared with it.
-        let (revision, first_revision) = restored.revisions.unwrap_or_default();
+        let first_revision = restored.first_revision;
+        let revision = restored.revisions.map_or(first_revision, |(before, _)| before);
         Ok(NewCluster {
             id: restored.founding.cluster_id,
-            state,
+            state: format!("revision {revision}"),
             source: recovery::Source {
                 revision,
                 committed_revision: revision,

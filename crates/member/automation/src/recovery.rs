@@ -15,13 +15,15 @@
 //! directory, which the next start checks: [`Recovered`] or a [`Guard`].
 //!
 //! Invariants, which the model in `testkit`'s `in_place` tests checks for all short sequences
-//! - no member begins to serve beside a reachable cluster that has replaced its own, or that its own has replaced;
+//! - the right cluster is never stopped: a recovered cluster gives way neither to one that it has replaced, nor, until it is whole, to any
+//!   other once it has writes of its own;
+//! - no other member begins to serve beside a reachable recovered cluster;
 //! - a member that was reset does not bootstrap, and no printed step makes etcd do so;
 //! - an acknowledged write in the member's data or its backups is lost only if the plan says so;
 //! - while an intact copy exists, the printed steps lead to one healthy cluster.
 //!
-//! Two clusters that have begun to serve during a partition both go on when it ends. Each may have writes that the other lacks, so only
-//! the operator can choose. `etcdctl doctor` reports them.
+//! A member that serves is never stopped, so two clusters can serve after a partition, or if the old one starts first. Each may have
+//! writes that the other lacks, so only the operator can choose. `etcdctl doctor` reports them.
 
 mod data;
 mod new_cluster;

@@ -79,6 +79,8 @@ pub struct Restored {
     pub member_id: u64,
     /// The revisions before and after [`RestoreOptions::revision_bump`], if it was asked for.
     pub revisions: Option<(i64, i64)>,
+    /// The revision at which the new cluster begins.
+    pub first_revision: i64,
     /// The members of the cluster that the database is from.
     pub old_members: Vec<machine::Member>,
 }
@@ -255,7 +257,7 @@ fn build(
     let v2 = take_v2_store(&dirs.snap)?;
 
     let founding_log = FoundingLog::new(&founding, options.version);
-    let Rewritten { revisions, old_members } =
+    let Rewritten { revisions, first_revision, old_members } =
         rewrite_rows(&dirs.snap, &founding, &founding_log, options.revision_bump)?;
     let document = first_document(&founding, v2, options.revision_bump)?;
     wal::snap::save(&dirs.snap, &founding_log.snapshot(document))?;
@@ -269,7 +271,7 @@ fn build(
             file.name(),
         ))?;
     }
-    Ok(Restored { founding, member_id, revisions, old_members })
+    Ok(Restored { founding, member_id, revisions, first_revision, old_members })
 }
 
 /// Returns the document of the new cluster's raft snapshot. The index of the v2 store grows like the revision, and for the same reason.
@@ -291,6 +293,7 @@ fn first_document(
 /// See [`Restored`].
 struct Rewritten {
     revisions: Option<(i64, i64)>,
+    first_revision: i64,
     old_members: Vec<machine::Member>,
 }
 
@@ -317,19 +320,25 @@ fn rewrite_rows(
         (revision_bump > 0).then(|| bump_revision(&mut writer, revision_bump)).transpose()?;
     machine::check_small_buckets(&writer.view())?;
     rows.finish(&writer.view()).map_err(machine::OpenError::from)?;
+    // An empty store is at revision 1.
+    let first_revision = last_revision(&writer)?.max(1);
     writer.restart_log(founding_log.last);
     writer.take_commit().expect("no other job was taken from this writer").run()?;
-    Ok(Rewritten { revisions, old_members })
+    Ok(Rewritten { revisions, first_revision, old_members })
+}
+
+fn last_revision(writer: &backend::Writer) -> Result<i64, RestoreError> {
+    let view = writer.view();
+    let last_row = writer.last_row().map_or(0, |row| row.revision.main);
+    // After a compaction, there may be no row left at the last revision.
+    let compacted = meta::finished_compaction(&view)?.max(meta::scheduled_compaction(&view)?);
+    Ok(last_row.max(compacted.unwrap_or(0)))
 }
 
 /// Adds a row without a key at a higher revision, and schedules a compaction there: the member runs it when it starts. Returns
 /// the revisions before and after.
 fn bump_revision(writer: &mut backend::Writer, amount: i64) -> Result<(i64, i64), RestoreError> {
-    let view = writer.view();
-    let last_row = writer.last_row().map_or(0, |row| row.revision.main);
-    // After a compaction, there may be no row left at the last revision.
-    let compacted = meta::finished_compaction(&view)?.max(meta::scheduled_compaction(&view)?);
-    let before = last_row.max(compacted.unwrap_or(0));
+    let before = last_revision(writer)?;
     let after = before
         .checked_add(amount)
         .filter(|after| *after <= mvcc::REVISION_MAX)

@@ -4,11 +4,12 @@
 //! revisions count against a history with a higher term.
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use machine::Member;
 use serde::{Deserialize, Serialize};
 
-use super::{Address, is_quorum};
+use super::{Address, is_quorum, share_url};
 use crate::origin;
 
 /// The least number that a new cluster adds to its revision by default.
@@ -54,12 +55,61 @@ pub struct Source {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Recovered {
-    /// The other members of the cluster that the new one replaces.
+    /// The other members of the cluster that the new one replaces. They are deleted when the new one is whole.
     pub former_peers: Vec<Address>,
+    /// The clusters that the member's earlier data has belonged to. Empty if they are unknown, as on a new machine, or in a record of 0.5.0.
+    pub replaced: Vec<u64>,
     /// The state that the new cluster was made from.
     pub source: Source,
     /// The revision at which it began.
     pub first_revision: i64,
+}
+
+impl Recovered {
+    /// Creates the record of a cluster that takes the place of the data `old`.
+    #[must_use]
+    pub fn new(
+        old: Option<&Data>,
+        former_peers: Vec<Address>,
+        source: Source,
+        first_revision: i64,
+    ) -> Self {
+        let mut replaced = Vec::from_iter(old.and_then(|data| data.end.cluster_id));
+        // After a repeated recovery, the former peers may still have the cluster that the first one has replaced.
+        if let Some(earlier) = old.and_then(|data| data.recovered.as_ref()) {
+            if earlier.replaced.is_empty() && !earlier.former_peers.is_empty() {
+                replaced.clear();
+            } else {
+                replaced.extend(earlier.replaced.iter().copied().chain(earlier.source.cluster_id));
+            }
+        }
+        Self { former_peers, replaced, source, first_revision }
+    }
+
+    /// Returns whether the cluster with these members is not whole yet. It is whole with three voters, or with as many as before. The
+    /// machines of the former peers may then be given to other clusters.
+    #[must_use]
+    pub fn is_open(&self, members: &[Member]) -> bool {
+        let names = BTreeSet::from_iter(self.former_peers.iter().map(|(name, _)| name));
+        let voters = members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
+        !names.is_empty() && voters.count() <= names.len().min(2)
+    }
+
+    /// Returns whether the cluster has something to lose: a write of its own, or a member that has joined it.
+    #[must_use]
+    pub fn is_in_use(&self, revision: i64, members: &[Member]) -> bool {
+        revision > self.first_revision || members.len() > 1
+    }
+
+    /// Returns whether the new cluster is known to replace this one.
+    pub(super) fn replaces(&self, cluster_id: u64) -> bool {
+        self.source.cluster_id == Some(cluster_id) || self.replaced.contains(&cluster_id)
+    }
+
+    /// Returns whether a former peer has one of these URLs.
+    pub(super) fn names(&self, peer_urls: &[String]) -> bool {
+        self.former_peers.iter().any(|(_, urls)| share_url(urls, peer_urls))
+    }
 }
 
 /// The last entry in the backups of a member's cluster. Backups have only committed entries.

@@ -1,13 +1,9 @@
 //! The checks at a member's start: whether it may bootstrap after a reset, and whether it may serve after a recovery.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use ids::ClusterId;
 use machine::Member;
 
-use super::{
-    Address, REVISION_BUMP, Recovered, addresses, cluster_of, former_peers, is_quorum, share_url,
-};
+use super::{Address, Recovered, addresses, former_peers, is_quorum, share_url};
 use crate::join::{Peer, Reply};
 
 /// The file that a reset leaves in place of the member's data.
@@ -60,25 +56,24 @@ pub struct Starter<'a> {
     pub recovered: Option<&'a Recovered>,
 }
 
-/// A cluster with a quorum that has replaced the member's, or that the member's has replaced.
+/// A recovered cluster that has replaced the member's, or a sibling of the member's: see [`Starter::check`].
 ///
 /// A member that gives way to one records that, and refuses all later starts. Otherwise it would take over when the rival next restarts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a separate cluster {id} runs on {names}{}, and this member is at revision {own_revision}. After a recovery or a restore, which adds a \
+    "a separate cluster {id} runs on {name} at revision {revision}, and this member is at revision {own_revision}. After a recovery or a restore, which adds a \
      billion to the revision, only one cluster may serve. If that cluster has the right data, stop this member's service, and run `etcdutl \
-     reset --peer {peer}`. Otherwise stop {names}, delete member/SUPERSEDED in this member's data directory, and start it again",
-    revision.map(|revision| format!(" at revision {revision}")).unwrap_or_default()
+     reset --peer {peer}`. Otherwise stop that cluster, delete member/SUPERSEDED in this member's data directory, and start it again"
 )]
 pub struct Rival {
     /// Its ID.
     pub id: ClusterId,
-    /// The names of its members that have responded.
-    pub names: String,
-    /// The peer URLs of one of them.
+    /// The name of its first member, which has the record.
+    pub name: String,
+    /// The peer URLs of that member.
     pub peer: String,
-    /// Its revision. etcd does not tell.
-    pub revision: Option<i64>,
+    /// Its revision.
+    pub revision: i64,
     /// The member's revision.
     pub own_revision: i64,
     /// Whether it is starting too, and is the one that gives way. The member then asks again, since the rival may not have seen it.
@@ -89,37 +84,39 @@ impl Starter<'_> {
     /// Returns the members to ask: the other members, and those that the cluster has had or is meant to have.
     #[must_use]
     pub fn peers_to_ask(&self) -> Vec<Address> {
-        let mut listed = [&addresses(self.members), self.former_peers()].concat();
-        if self.voters() < self.initial_cluster.len() {
+        let mut listed = addresses(self.members);
+        if let Some(record) = self.recovered.filter(|record| record.is_open(self.members)) {
+            listed.extend_from_slice(&record.former_peers);
+        }
+        let voters = self.members.iter().filter(|member| !member.is_learner);
+        if voters.count() < self.initial_cluster.len() {
             listed.extend_from_slice(self.initial_cluster);
         }
         former_peers(self.peer_urls, None, &listed, &[])
     }
 
-    /// Looks for a rival in their responses. Silent peers do not count, so a new cluster starts while the old machines are off.
+    /// Looks for a rival in their responses. Only a peer with a record can be one.
     ///
-    /// Example: `a`, `b` and `c` were each restored, and are started in that order. `a` serves. `b` and `c` each find it, and stop. Had `b`
-    /// kept its old data instead, it would wait for a quorum, and would check when `c` gives it one.
+    /// 1. A cluster gives way to the one that has replaced it, and never the reverse.
+    /// 2. Of two siblings, which were recovered or restored side by side, the first to serve goes on.
+    /// 3. A recovered cluster that [is in use](Recovered::is_in_use) gives way to no other.
+    ///
+    /// Example: `a` and `b` were each restored, and `a` starts first. `b` finds it, and stops. Had `b` served and taken a write while `a`
+    /// was off, both would serve, and the operator would have to choose.
     pub fn check(&self, peers: &[Peer]) -> Result<(), Rival> {
         if self.is_served_without_it(peers) {
             return Ok(());
         }
-        let mut clusters: BTreeMap<u64, Vec<&Peer>> = BTreeMap::new();
-        for peer in peers {
-            if let Some((id, _)) = running_at(peer).filter(|(id, _)| *id != self.cluster_id) {
-                clusters.entry(id).or_default().push(peer);
-            }
+        let (own, others): (Vec<_>, Vec<_>) =
+            peers.iter().filter_map(Founder::at).partition(|founder| founder.id == self.cluster_id);
+        // A member that has joined a recovered cluster has no record of its own.
+        let record = self.recovered.or(own.first().map(|founder| founder.record));
+        let record = record.filter(|record| record.is_open(self.members));
+        if record.is_some_and(|record| record.is_in_use(self.revision, self.members)) {
+            return Ok(());
         }
-        let mut rivals = Vec::new();
-        for (id, running) in clusters {
-            // A former peer that has lost its data may have bootstrapped an empty cluster, which is at revision 1.
-            let is_empty = running.iter().all(|peer| revision_of(peer) == Some(1));
-            let is_related = running.iter().any(|peer| self.is_related(peer));
-            if is_related && has_quorum(&running) && !(is_empty && self.has_recovered_data()) {
-                rivals.push(self.describe(id, &running));
-            }
-        }
-        rivals.into_iter().min_by_key(|rival| rival.gives_way).map_or(Ok(()), Err)
+        let rivals = others.iter().filter_map(|other| self.compare(record, other));
+        rivals.min_by_key(|rival| rival.gives_way).map_or(Ok(()), Err)
     }
 
     /// Returns whether a majority of its own cluster serves. Stopping this member would then change nothing.
@@ -131,73 +128,62 @@ impl Starter<'_> {
         })
     }
 
-    /// The former peers count until the cluster has three voters, or as many as before. Their machines may then be given to another cluster.
-    fn former_peers(&self) -> &[Address] {
-        let former = self.recovered.map_or(&[][..], |record| &record.former_peers);
-        let names = BTreeSet::from_iter(former.iter().map(|(name, _)| name));
-        if self.voters() > names.len().min(2) { &[] } else { former }
-    }
-
-    fn has_recovered_data(&self) -> bool {
-        self.recovered.is_some_and(|record| record.source.revision > 1)
-    }
-
-    fn voters(&self) -> usize {
-        self.members.iter().filter(|member| !member.is_learner).count()
-    }
-
-    /// Returns whether the record of one of the two members names the other.
-    ///
-    /// A former peer's machine may also have gone to an unrelated cluster. So it counts only in the old cluster, which has this member's name
-    /// or the recorded ID, or in one that a recovery could have made.
-    fn is_related(&self, peer: &Peer) -> bool {
-        let mut theirs = record_of(peer).into_iter().flat_map(|record| &record.former_peers);
-        if theirs.any(|(_, urls)| share_url(urls, self.peer_urls)) {
-            return true;
-        }
-        let Some((id, members)) = cluster_of(peer) else { return false };
-        let own = self.members.iter().find(|member| share_url(&member.peer_urls, self.peer_urls));
-        let is_old = self.recovered.is_some_and(|record| record.source.cluster_id == Some(id))
-            || own.is_some_and(|own| {
-                members.iter().any(|member| {
-                    member.name == own.name || share_url(&member.peer_urls, self.peer_urls)
-                })
-            });
-        let is_recovered = members.len() == 1
-            || record_of(peer).is_some()
-            || revision_of(peer) >= Some(REVISION_BUMP);
-        let mut former = self.former_peers().iter();
-        (is_old || is_recovered)
-            && former.any(|(name, urls)| *name == peer.name && share_url(urls, &peer.urls))
-    }
-
-    /// Ranks two clusters that start together. The one with the higher revision goes first: it was made later, or has had writes.
-    fn describe(&self, id: u64, running: &[&Peer]) -> Rival {
-        let revision = running.iter().filter_map(|peer| revision_of(peer)).max();
-        let is_starting = !running.iter().any(|peer| serves(peer));
-        Rival {
-            id: ClusterId(id),
-            names: Vec::from_iter(running.iter().map(|peer| peer.name.as_str())).join(", "),
-            peer: running.first().map(|peer| peer.urls.join(",")).unwrap_or_default(),
-            revision,
+    /// Applies the first two rules to one other cluster. `own` is the open record of this member's cluster.
+    fn compare(&self, own: Option<&Recovered>, other: &Founder<'_>) -> Option<Rival> {
+        let theirs = other.record;
+        let is_open = theirs.is_open(other.members);
+        let is_named = is_open && theirs.names(self.peer_urls);
+        let is_replaced = theirs.replaces(self.cluster_id);
+        let is_rival = match own {
+            // The machines of the former peers may be reused once the new cluster is whole. But a cluster with the replaced ID, which
+            // still lists the recovered member, is the old one for ever.
+            None => {
+                is_named
+                    || (is_replaced && self.members.iter().any(|member| is(other.peer, member)))
+            }
+            Some(own) => {
+                is_open && !own.replaces(other.id) && (is_named || own.names(&other.peer.urls))
+            }
+        };
+        // Of siblings that start together, the one with the higher revision goes first.
+        let gives_way = own.is_some()
+            && !is_replaced
+            && !serves(other.peer)
+            && !theirs.is_in_use(other.revision, other.members)
+            && (other.revision, other.id) < (self.revision, self.cluster_id);
+        is_rival.then(|| Rival {
+            id: ClusterId(other.id),
+            name: other.peer.name.clone(),
+            peer: other.peer.urls.join(","),
+            revision: other.revision,
             own_revision: self.revision,
-            gives_way: is_starting && (revision, id) < (Some(self.revision), self.cluster_id),
-        }
+            gives_way,
+        })
     }
 }
 
-fn revision_of(peer: &Peer) -> Option<i64> {
-    Some(peer.status.as_ref()?.applied?.1)
+/// A peer with a record: the first member of a recovered cluster.
+struct Founder<'a> {
+    peer: &'a Peer,
+    id: u64,
+    members: &'a [Member],
+    revision: i64,
+    record: &'a Recovered,
+}
+
+impl<'a> Founder<'a> {
+    fn at(peer: &'a Peer) -> Option<Self> {
+        let (id, members) = running_at(peer)?;
+        let status = peer.status.as_ref()?;
+        let record = status.recovered.as_deref()?;
+        Some(Self { peer, id, members, revision: status.applied?.1, record })
+    }
 }
 
 /// Returns the cluster in which a member runs at the peer's URL. It may have another name than the one that was there before.
 fn running_at(peer: &Peer) -> Option<(u64, &[Member])> {
     let Reply::Running { cluster_id, members } = &peer.reply else { return None };
     members.iter().any(|member| is(peer, member)).then_some((*cluster_id, members))
-}
-
-fn record_of(peer: &Peer) -> Option<&Recovered> {
-    peer.status.as_ref()?.recovered.as_deref()
 }
 
 /// etcd and earlier releases do not tell that they are starting.
@@ -207,18 +193,4 @@ fn serves(peer: &Peer) -> bool {
 
 fn is(peer: &Peer, member: &Member) -> bool {
     peer.name == member.name || share_url(&peer.urls, &member.peer_urls)
-}
-
-/// Returns whether one of these members of a cluster is connected to a majority. Those that do not tell, like etcd's, count as connected to
-/// each other.
-fn has_quorum(running: &[&Peer]) -> bool {
-    running.iter().any(|peer| {
-        let Some((_, members)) = running_at(peer) else { return false };
-        match peer.status.as_ref().filter(|status| !status.connected_members.is_empty()) {
-            Some(status) => {
-                is_quorum(members, |member| status.connected_members.contains(&member.id))
-            }
-            None => is_quorum(members, |member| running.iter().any(|other| is(other, member))),
-        }
-    })
 }

@@ -55,42 +55,91 @@ fn start(names: &str, recovered: Option<&Recovered>, peers: &[Peer]) -> Option<(
     starter.check(peers).err().map(|Rival { id: ClusterId(id), gives_way, .. }| (id, gives_way))
 }
 
+/// Returns the only member of cluster 4, with this record and so many writes of its own.
+fn founder(is_starting: bool, record: Recovered, writes: i64) -> [Peer; 1] {
+    let applied = Some((1, record.first_revision + writes));
+    let status = status(is_starting, Some(record)).map(|status| MemberStatus { applied, ..status });
+    [peer("b", 4, "b", status)]
+}
+
+fn replacing(id: u64, former: &str) -> Recovered {
+    Recovered { replaced: vec![id], ..record(former) }
+}
+
 #[test]
-fn exactly_one_of_two_starting_clusters_gives_way() {
+fn exactly_one_of_two_starting_siblings_gives_way() {
     let own = record("bc");
     let restored = |id, is_starting| [peer("b", id, "b", status(is_starting, Some(record("ac"))))];
     assert_eq!(start("a", Some(&own), &restored(4, true)), Some((4, true)));
     assert_eq!(start("a", Some(&own), &restored(6, true)), Some((6, false)));
     assert_eq!(start("a", Some(&own), &restored(4, false)), Some((4, false)));
 
-    // The old cluster gives way to the new one, whatever their IDs.
-    let old = ["b", "c"].map(|name| peer(name, 6, "abc", status(true, None)));
-    assert_eq!(start("a", Some(&own), &old), Some((6, true)));
-    assert_eq!(start("abc", None, &restored(4, true)), Some((4, false)));
+    // A sibling with a write goes first, also at a lower revision.
+    let earlier = Recovered { first_revision: 9, ..record("ac") };
+    assert_eq!(start("a", Some(&own), &founder(true, earlier.clone(), 0)), Some((4, true)));
+    assert_eq!(start("a", Some(&own), &founder(true, earlier, 1)), Some((4, false)));
+    // One of the two records must name the other member.
+    let stranger = founder(false, record("xy"), 0);
+    assert_eq!(start("a", Some(&own), &stranger), Some((4, false)));
+    assert_eq!(start("a", Some(&record("c")), &stranger), None);
+    assert_eq!(start("a", Some(&record("c")), &restored(4, false)), Some((4, false)));
 }
 
 #[test]
-fn only_a_related_cluster_with_a_quorum_is_a_rival() {
+fn replaced_cluster_gives_way_to_its_successor_and_never_the_reverse() {
+    let old = |record| start("abc", None, &founder(true, record, 0));
+    assert_eq!(old(replacing(5, "ac")), Some((4, false)));
+    assert_eq!(old(record("ac")), Some((4, false)));
+    // A file was restored over the data of a stray cluster.
+    assert_eq!(old(replacing(6, "ac")), Some((4, false)));
+    assert_eq!(old(replacing(6, "xy")), None);
+
+    let serving = ["b", "c"].map(|name| peer(name, 4, "abc", status(false, None)));
+    assert_eq!(start("a", Some(&record("bc")), &serving), None);
+    // Both were recovered, one from the other.
+    let source = Source { cluster_id: Some(4), ..Source::default() };
+    let later = Recovered { source, ..record("bc") };
+    assert_eq!(start("a", Some(&later), &founder(false, record("ac"), 1)), None);
+    let successor = founder(true, replacing(5, "ac"), 0);
+    assert_eq!(start("a", Some(&record("bc")), &successor), Some((4, false)));
+}
+
+#[test]
+fn recovered_cluster_in_use_gives_way_to_no_other() {
     let own = record("bc");
-    let etcd = |name| peer(name, 4, "abc", None);
-    assert_eq!(start("a", Some(&own), &[etcd("b")]), None);
-    assert_eq!(start("a", Some(&own), &[etcd("b"), etcd("c")]), Some((4, false)));
-    let apart = ["b", "c"].map(|name| {
-        let connected_members = vec![u64::from(name.as_bytes()[0])];
-        peer(name, 4, "abc", Some(MemberStatus { connected_members, ..Default::default() }))
-    });
-    assert_eq!(start("a", Some(&own), &apart), None);
-    // Another cluster has the address of a member, or of a former one.
-    assert_eq!(start("abc", None, &[peer("b", 4, "b", status(false, Some(record("xy"))))]), None);
-    assert_eq!(start("a", Some(&own), &[peer("b", 4, "x", None)]), None);
-    let unrelated = ["b", "c"].map(|name| peer(name, 4, "bc", None));
-    assert_eq!(start("a", Some(&own), &unrelated), None);
-    // A member's machine was restored under another name.
-    let mut renamed = peer("x", 4, "x", status(false, Some(record("ac"))));
-    renamed.name = "b".to_owned();
-    assert_eq!(start("abc", None, &[renamed]), Some((4, false)));
-    // The cluster is whole again on other machines.
-    assert_eq!(start("axy", Some(&own), &[etcd("b"), etcd("c")]), None);
+    assert!(!own.is_in_use(REVISION_BUMP, &members("a")));
+    assert!(own.is_in_use(REVISION_BUMP + 1, &members("a")));
+    let [sibling] = founder(false, record("ac"), 1);
+    assert_eq!(start("ac", Some(&own), std::slice::from_ref(&sibling)), None);
+    // This member has joined, and `c` has the record.
+    let first = peer("c", 5, "ac", status(true, Some(record("ab"))));
+    assert_eq!(start("ac", None, &[sibling, first]), None);
+}
+
+#[test]
+fn record_of_a_whole_cluster_stops_only_the_cluster_that_it_has_replaced() {
+    let whole = [peer("b", 4, "bde", status(false, Some(replacing(5, ""))))];
+    assert_eq!(start("abc", None, &whole), Some((4, false)));
+    assert_eq!(start("a", None, &whole), None);
+
+    let beside =
+        |names| start("a", None, &[peer("b", 4, names, status(false, Some(record("ac"))))]);
+    assert_eq!(beside("bc"), Some((4, false)));
+    assert_eq!(beside("bcd"), None);
+    assert!(!record("").is_open(&[]));
+}
+
+#[test]
+fn record_has_the_replaced_clusters_only_if_all_are_known() {
+    let replaced = |recovered| {
+        let end = Source { cluster_id: Some(5), ..Source::default() };
+        let data = Data { end, recovered, ..Data::default() };
+        Recovered::new(Some(&data), Vec::new(), Source::default(), 0).replaced
+    };
+    assert_eq!(replaced(None), [5]);
+    assert_eq!(replaced(Some(replacing(4, "bc"))), [5, 4]);
+    assert!(replaced(Some(record("bc"))).is_empty());
+    assert_eq!(replaced(Some(record(""))), [5]);
 }
 
 #[test]
@@ -190,45 +239,4 @@ fn starter_asks_former_and_configured_peers_until_its_cluster_is_whole() {
     assert_eq!(asked("ad", "bc", "ax"), "dbc");
     assert_eq!(asked("ad", "b", ""), "d");
     assert_eq!(asked("ade", "bcfg", "ax"), "de");
-}
-
-#[test]
-fn cluster_at_a_former_peer_is_a_rival_if_it_is_the_old_one_or_may_be_a_recovered_one() {
-    let own = record("bc");
-    let is_rival = |own: &Recovered, names, status: Option<MemberStatus>| {
-        let peers = ["b", "c"].map(|name| peer(name, 4, names, status.clone()));
-        start("a", Some(own), &peers).is_some()
-    };
-    let at = |revision| Some(MemberStatus { applied: Some((1, revision)), ..Default::default() });
-    assert!(!is_rival(&own, "bc", at(REVISION_BUMP - 1)));
-    assert!(is_rival(&own, "bc", at(REVISION_BUMP)));
-    let small = Recovered { first_revision: 9, ..record("xy") };
-    assert!(is_rival(&own, "bc", status(false, Some(small))));
-    let source = Source { cluster_id: Some(4), ..Source::default() };
-    assert!(is_rival(&Recovered { source, ..own.clone() }, "bc", None));
-    assert_eq!(start("a", Some(&own), &[peer("b", 4, "b", None)]), Some((4, false)));
-
-    // Data does not give way to an empty cluster.
-    let with_data = Recovered { source: Source { revision: 2, ..source }, ..own.clone() };
-    assert!(!is_rival(&with_data, "bc", at(1)) && is_rival(&with_data, "bc", at(2)));
-    assert!(is_rival(
-        &Recovered { source: Source { revision: 1, ..source }, ..own.clone() },
-        "bc",
-        at(1)
-    ));
-
-    // The old cluster lists this member under its name, or at its URL.
-    for change in [
-        |member: &mut Member| member.name.push('2'),
-        |member: &mut Member| member.peer_urls.clear(),
-    ] {
-        let mut list = members("abc");
-        change(&mut list[0]);
-        let reply = || Reply::Running { cluster_id: 4, members: list.clone() };
-        let peers = ["b", "c"].map(|name| Peer { reply: reply(), ..peer(name, 4, "", None) });
-        assert_eq!(start("a", Some(&own), &peers), Some((4, false)));
-    }
-    // A former peer counts only at its recorded URL.
-    let moved = Peer { urls: address("elsewhere").1, ..peer("b", 4, "b", None) };
-    assert_eq!(start("a", Some(&own), &[moved]), None);
 }

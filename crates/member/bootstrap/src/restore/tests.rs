@@ -115,6 +115,7 @@ fn snapshot_restore_increases_the_revision_and_compacts() {
     let source = file(&backup());
     let restored = restore(&*source, &target(&disk, false), &bumped).unwrap();
     assert_eq!(restored.revisions, Some((101, 1101)));
+    assert_eq!(restored.first_revision, 1101);
     let member = start(&disk, false).unwrap();
     assert_eq!(member.machine.revision(), 1101);
     assert!(member.compaction.is_some());

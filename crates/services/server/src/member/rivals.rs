@@ -1,16 +1,14 @@
-//! Keeps a member from serving beside the cluster that has replaced its own in a recovery or a restore, or that its own has replaced.
+//! Keeps a member from serving beside the cluster that has replaced its own in a recovery or a restore.
 //!
 //! [`Starter`] has the rule. The member asks once its cluster has a quorum, just before it serves clients. If it gives way, it writes
-//! `member/SUPERSEDED`, with which it does not start again.
+//! `member/SUPERSEDED`, with which it does not start again. [`close_record`] ends the check when a recovered cluster is whole.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
-use automation::PeerStatus;
-use automation::join::{Peer, Reply};
-use automation::recovery::{self, Address, Recovered, Rival, Starter};
+use automation::recovery::{self, Recovered, Rival, Starter};
 use backend::OwnFile;
-use ids::ClusterId;
 use vfs::real::RealDir;
 
 use super::bootstrap::StartError;
@@ -20,8 +18,6 @@ use crate::state::Server;
 
 /// Pause before a rival that gives way is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Longest wait for a peer that is powered off, unless this member was recovered. It delays ordinary starts; raft runs meanwhile.
-const SILENCE_LIMIT: Duration = Duration::from_millis(500);
 
 /// Reads `member/RECOVERED`.
 pub(super) fn read_record(config: &Config) -> Result<Option<Recovered>, StartError> {
@@ -54,29 +50,40 @@ pub(super) async fn check(server: &Server) -> Result<(), Rival> {
         if std::mem::take(&mut is_first_round) {
             tracing::warn!(
                 cluster_id = %rival.id,
-                members = rival.names,
+                member = rival.name,
                 "a separate cluster is starting too; waiting until it has stopped"
             );
         }
         tokio::time::sleep(PAUSE).await;
     };
-    let (config, reason) = (server.config.clone(), format!("{rival}\n"));
-    let written =
-        run_blocking(move || {
-            let dir = RealDir::open(config.member_dir());
-            dir.and_then(|dir| OwnFile::Superseded.replace(&*dir, reason.as_bytes()))
-                .map_err(failed("write", &config, OwnFile::Superseded))
-        });
-    if let Err(error) = written.await {
+    if let Err(error) = write(server, OwnFile::Superseded, format!("{rival}\n")).await {
         tracing::error!(?error, "failed to record the separate cluster; keep this member stopped");
     }
     Err(rival)
 }
 
+/// Deletes the former peers from the member's record when its cluster is whole. `etcdutl reset` still needs the rest of the record.
+pub(super) async fn close_record(server: Arc<Server>) {
+    let record = server.jobs.borrow().recovered.clone();
+    let Some(mut record) = record.filter(|record| !record.former_peers.is_empty()) else { return };
+    let mut changes = server.cluster.changes();
+    while record.is_open(&members(&server)) {
+        if changes.changed().await.is_err() {
+            return;
+        }
+    }
+    record.former_peers.clear();
+    let content = serde_json::json!(record).to_string();
+    server.jobs.send_modify(|jobs| jobs.recovered = Some(record));
+    if let Err(error) = write(&server, OwnFile::Recovered, content).await {
+        tracing::error!(?error, "failed to record that the recovered cluster is whole");
+    }
+}
+
 /// Asks the peers once.
 async fn find(server: &Server) -> Result<(), Rival> {
     let config = &server.config;
-    let members = Vec::from_iter(server.cluster.get().membership.members().cloned());
+    let members = members(server);
     let Some(own) = members.iter().find(|member| member.id == server.local.member_id.0) else {
         return Ok(());
     };
@@ -89,38 +96,31 @@ async fn find(server: &Server) -> Result<(), Rival> {
         initial_cluster: &join_client::addresses(&config.initial_cluster),
         recovered: recovered.as_deref(),
     };
-    let limit = if recovered.is_some() { config.peer_dial_limit() } else { SILENCE_LIMIT };
+    let ask = |list| join_client::ask(server.peers.client(), list, config.peer_dial_limit());
 
     // The connected members respond at once, and in a healthy cluster they are enough.
     let mut connected = members.clone();
     connected.retain(|member| server.peers.active_since(member.id).is_some());
     if recovery::is_quorum(&members, |member| connected.contains(member))
-        && starter.is_served_without_it(&ask(server, recovery::addresses(&connected), limit).await)
+        && starter.is_served_without_it(&ask(recovery::addresses(&connected)).await)
     {
         return Ok(());
     }
-    starter.check(&ask(server, starter.peers_to_ask(), limit).await)
+    starter.check(&ask(starter.peers_to_ask()).await)
 }
 
-/// A peer of another cluster counts as silent unless it has a status, or runs etcd. It may be giving way at this moment.
-async fn ask(server: &Server, list: Vec<Address>, limit: Duration) -> Vec<Peer> {
-    let client = server.peers.client();
-    let mut peers = join_client::ask(client, list, limit).await;
-    for peer in peers.iter_mut().filter(|peer| peer.status.is_none()) {
-        if let Reply::Running { cluster_id, .. } = peer.reply
-            && cluster_id != server.local.cluster_id.0
-            && let Some(url) = peer.urls.first()
-        {
-            match peer::ask_status(client, url, ClusterId(cluster_id)).await {
-                PeerStatus::Known(status) => peer.status = Some(status),
-                PeerStatus::Unsupported => {}
-                PeerStatus::Unreachable => {
-                    peer.reply = Reply::Silent("it has no status".to_owned())
-                }
-            }
-        }
-    }
-    peers
+fn members(server: &Server) -> Vec<machine::Member> {
+    server.cluster.get().membership.members().cloned().collect()
+}
+
+async fn write(server: &Server, file: OwnFile, content: String) -> Result<(), StartError> {
+    let config = server.config.clone();
+    run_blocking(move || {
+        let dir = RealDir::open(config.member_dir());
+        dir.and_then(|dir| file.replace(&*dir, content.as_bytes()))
+            .map_err(failed("write", &config, file))
+    })
+    .await
 }
 
 fn read(config: &Config, file: OwnFile) -> io::Result<Option<Vec<u8>>> {

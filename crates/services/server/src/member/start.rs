@@ -150,6 +150,7 @@ impl BoundMember {
         member
             .tasks
             .spawn(auto_join::watch_initial_cluster(Arc::clone(&member.server), configured));
+        member.tasks.spawn(super::rivals::close_record(Arc::clone(&member.server)));
         if tls.clients.is_some() || tls.connector.is_some() {
             member
                 .server

@@ -427,6 +427,30 @@ fn in_place_restores_on_all_members_give_one_cluster_when_they_start_together() 
     site.wait_for_voters(first, 3);
 }
 
+#[test]
+fn in_place_recovery_serves_beside_old_members_that_have_started_first() {
+    let mut site = Site::running(3, &[NO_HEALTH_CHECK]);
+    put(&site, 0, "old");
+    (0..3).for_each(|member| site.kill(member));
+    succeeds(&site, 0, RECOVER, "from the data");
+    site.start(0, &[]);
+    put(&site, 0, "new");
+    site.kill(0);
+    (1..3).for_each(|member| site.start(member, &[]));
+    (1..3).for_each(|member| site.wait_for_value(member, "old"));
+    site.start(0, &[]);
+    site.wait_for_value(0, "new");
+
+    (1..3).for_each(|member| site.kill(member));
+    for member in 1..3 {
+        assert!(!record(&site, 0).former_peers.is_empty());
+        succeeds(&site, member, RESET, "It joins by itself");
+        site.start(member, &[]);
+        site.wait_for_voters(0, member + 1);
+    }
+    site.wait_until(0, "the record has ended", || record(&site, 0).former_peers.is_empty());
+}
+
 /// Each of them is connected to a majority, but none serves yet.
 #[test]
 fn in_place_recovery_of_a_learner_keeps_the_returning_voters_from_serving() {

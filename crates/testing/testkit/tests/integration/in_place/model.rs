@@ -106,6 +106,25 @@ fn recovery_model_holds_beside_an_earlier_release() {
     check(UPGRADING);
 }
 
+/// These sequences are longer than the search.
+#[test]
+fn recovery_model_keeps_the_writes_of_a_recovered_cluster_after_a_power_cut() {
+    use Move::{Cut, Recover, Restore, Return, Start, Stop, Write};
+    let beside_old = [Cut(0), Recover(0), Start(0), Write(0), Stop(0), Return(0), Start(0)];
+    let both_restored = [Stop(0), Stop(1), Stop(2), Restore(0), Restore(1)];
+    let beside_sibling = [&both_restored[..], &[Start(0), Write(0), Stop(0), Start(1), Start(0)]];
+    for setup in [PLAIN, PRODUCTION] {
+        for trace in [beside_old.to_vec(), beside_sibling.concat()] {
+            let mut world = World::new(setup);
+            for step in &trace {
+                world.make(*step).unwrap();
+            }
+            assert_eq!(world.serves(0), Some(2), "{trace:?}");
+            assert!(world.is_split(), "{trace:?}");
+        }
+    }
+}
+
 #[test]
 fn recovery_model_fails_without_each_protection() {
     for (setup, without, expected) in [

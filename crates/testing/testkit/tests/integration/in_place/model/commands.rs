@@ -72,10 +72,24 @@ impl World {
     /// Makes a move, and lets the members react. An error names the invariant that this breaks.
     pub(super) fn make(&mut self, step: Move) -> Result<Outcome, String> {
         let was_split = self.is_split();
+        let were_ready = self.machines.each_ref().map(|machine| machine.process == Process::Ready);
         let outcome = self.apply(step)?;
         self.settle()?;
-        // See the invariants: the end of a partition stops no member, and other programs do not check at their start.
+        let begins_rightly = |machine: usize| {
+            let mut others = MACHINES.filter_map(|other| self.serves(other));
+            let Some(own) = self.serves(machine).filter(|_| !were_ready[machine]) else {
+                return false;
+            };
+            others.any(|other| other != own && self.disk(machine).unwrap().is_right_beside(other))
+        };
+        let hides_record = |machine: usize| {
+            self.setup.binaries[machine] != Binary::Current
+                && self.disk(machine).is_some_and(|disk| disk.recovered.is_some())
+        };
+        // See the invariants: the end of a partition stops no member, the right cluster always starts, and other programs
+        // neither check at their start nor show a record.
         let is_excused = matches!(step, Move::Return(_))
+            || MACHINES.into_iter().any(|machine| begins_rightly(machine) || hides_record(machine))
             || matches!(step, Move::Start(machine) if self.setup.binaries[machine] != Binary::Current);
         if self.is_split() && !was_split && !is_excused {
             return Err("two clusters serve".to_owned());
@@ -264,11 +278,10 @@ impl World {
     fn replace_data(&mut self, machine: usize, from: &History, source: Source) -> Outcome {
         let known = self.store.iter().chain(self.disk(machine).map(|disk| &disk.history));
         let bumps = known.map(|history| history.bumps).max().unwrap() + 1;
-        let record = Recovered {
-            former_peers: self.known_peers(machine),
-            source,
-            first_revision: History { bumps, ..from.clone() }.source().revision,
-        };
+        let old = self.disk(machine).map(|disk| disk.facts(machine));
+        let first_revision = History { bumps, ..from.clone() }.source().revision;
+        let record =
+            Recovered::new(old.as_ref(), self.known_peers(machine), source, first_revision);
         let record = (self.setup.without != Without::Record).then_some(record);
         self.create_cluster(machine, from, bumps, record);
         Outcome::Done(vec![Step::Start])

@@ -56,7 +56,7 @@ pub(super) struct Entry {
 }
 
 /// The history of a cluster, on a disk or in a backup.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct History {
     pub(super) cluster: u64,
     pub(super) log: Vec<Entry>,
@@ -65,6 +65,10 @@ pub(super) struct History {
     pub(super) term: u64,
     /// The number of times that the revision was raised.
     pub(super) bumps: i64,
+    /// The clusters that this one was recovered or restored from, directly or not.
+    pub(super) ancestors: Vec<u64>,
+    /// The number of entries that it has got from them.
+    pub(super) inherited: usize,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -151,6 +155,13 @@ impl History {
 }
 
 impl Disk {
+    /// Returns whether this member's cluster must not give way to `other`. It does not use the member's record.
+    pub(super) fn is_right_beside(&self, other: u64) -> bool {
+        let History { log, bumps, ancestors, inherited, .. } = &self.history;
+        let is_in_use = log.len() > *inherited || self.members().len() > 1;
+        ancestors.contains(&other) || (*bumps > 0 && is_in_use && self.voters != [true; 3])
+    }
+
     fn member_id(&self, machine: usize) -> u64 {
         self.history.cluster * 10 + machine as u64
     }
@@ -182,7 +193,7 @@ impl World {
     /// Returns the history of the snapshot file.
     pub(super) fn first_history() -> History {
         let log = vec![Entry { term: 1, acknowledged: Some(0) }];
-        History { cluster: 1, log, committed: 1, term: 1, bumps: 0 }
+        History { cluster: 1, log, committed: 1, term: 1, ..History::default() }
     }
 
     /// Returns a running cluster with one write, which is in the backups.
@@ -343,7 +354,7 @@ impl World {
                 self.replicate(machine);
                 if self.machines[machine].process == Process::Starting {
                     has_changed |= match self.disk(machine) {
-                        Some(_) => self.get_ready(machine),
+                        Some(_) => self.get_ready(machine)?,
                         None => self.start_empty(machine)?,
                     };
                 }
@@ -371,13 +382,16 @@ impl World {
             self.machines[member].is_leader = member == leader;
             let disk = self.machines[member].disk.as_mut().unwrap();
             (disk.history, disk.voters) = (history.clone(), voters);
+            if disk.recovered.as_ref().is_some_and(|record| !record.is_open(&disk.members())) {
+                disk.recovered.as_mut().unwrap().former_peers.clear();
+            }
         }
     }
 
     /// Returns whether the member has begun to serve, or has stopped.
-    fn get_ready(&mut self, machine: usize) -> bool {
+    fn get_ready(&mut self, machine: usize) -> Result<bool, String> {
         if self.quorum(machine).is_empty() {
-            return false;
+            return Ok(false);
         }
         let disk = self.disk(machine).unwrap();
         if self.setup.binaries[machine] == Binary::Current {
@@ -391,11 +405,14 @@ impl World {
             };
             match starter.check(&self.ask(machine, starter.peers_to_ask())) {
                 Ok(()) => {}
-                Err(rival) if rival.gives_way => return false,
+                Err(rival) if rival.gives_way => return Ok(false),
+                Err(rival) if disk.is_right_beside(rival.id.0) => {
+                    return Err(format!("the right cluster is stopped on m{machine}"));
+                }
                 Err(_) => {
                     self.machines[machine].disk.as_mut().unwrap().is_superseded = true;
                     self.stop(machine);
-                    return true;
+                    return Ok(true);
                 }
             }
         }
@@ -404,7 +421,7 @@ impl World {
         if is_new {
             self.upload(machine);
         }
-        true
+        Ok(true)
     }
 
     pub(super) fn upload(&mut self, machine: usize) {
@@ -479,8 +496,7 @@ impl World {
         if self.machines[machine].guard.is_some() {
             return Err(format!("m{machine} bootstraps after a reset"));
         }
-        let empty = History { cluster: 0, log: Vec::new(), committed: 0, term: 0, bumps: 0 };
-        self.create_cluster(machine, &empty, 0, None);
+        self.create_cluster(machine, &History::default(), 0, None);
         Ok(())
     }
 
@@ -493,7 +509,15 @@ impl World {
     ) {
         self.clusters += 1;
         let log = Vec::from_iter(from.log.iter().map(|entry| Entry { term: 1, ..*entry }));
-        let history = History { cluster: self.clusters, committed: log.len(), log, term: 1, bumps };
+        let history = History {
+            cluster: self.clusters,
+            committed: log.len(),
+            inherited: log.len(),
+            log,
+            term: 1,
+            bumps,
+            ancestors: [&from.ancestors[..], &[from.cluster]].concat(),
+        };
         let voters = [0, 1, 2].map(|other| other == machine);
         let created = &mut self.machines[machine];
         (created.disk, created.guard) =
