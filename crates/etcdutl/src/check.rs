@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use automation::recovery::{Hindrance, StartFiles};
 use bootstrap::Dirs;
 use bootstrap::check::{
     Access, CheckOptions, Facts, Finding, Kind, Report, check_access, check_database, check_member,
@@ -58,7 +59,8 @@ The exit code is that of the first problem. Problems that keep the member from s
   13  missing: a file or directory is missing     was removed
   14  log: the WAL is damaged                 21  version: too new or too old
   15  torn-log: the WAL's end is incomplete   22  v2-data: keys or requests of the v2 API
-  16  database: the database is damaged       23  quota: more than 90% is used";
+  16  database: the database is damaged       23  quota: more than 90% is used
+                                              24  recovery: the member has given way, or was reset";
 
 /// The exit code for a kind of problem.
 fn exit_code(kind: Kind) -> i32 {
@@ -77,6 +79,7 @@ fn exit_code(kind: Kind) -> i32 {
         Kind::Version => 21,
         Kind::V2Data => 22,
         Kind::Quota => 23,
+        Kind::Recovery => 24,
     }
 }
 
@@ -138,11 +141,27 @@ fn check_dir(data: &Path, wal: &str, options: &CheckOptions) -> Report {
     {
         return Report::from_error(&error);
     }
-    let report = match open(data, &wal) {
-        Ok(dirs) => check_member(&dirs, options),
-        Err((path, error)) => Report::of_io_error(&path, &error),
+    let dirs = match open(data, &wal) {
+        Ok(dirs) => dirs,
+        Err((path, error)) => return Report::of_io_error(&path, &error).with(access(data, &wal)),
     };
-    report.with(access(data, &wal))
+    let files = StartFiles::read(|name| fs::read(data.join("member").join(name)));
+    let hindrance = files.and_then(|files| files.check()).err();
+    // A member that was reset gets its database from the cluster.
+    let has_database = data.join("member/snap").join(backend::DB_FILE).exists();
+    let is_empty = hindrance == Some(Hindrance::Reset) && !has_database;
+    let report = if is_empty { Report::default() } else { check_member(&dirs, options) };
+    report.with(access(data, &wal)).with(hindrance.as_ref().map(finding_of))
+}
+
+fn finding_of(hindrance: &Hindrance) -> Finding {
+    let (kind, prevents_start) = match hindrance {
+        Hindrance::Superseded(_) | Hindrance::Damaged { .. } => (Kind::Recovery, true),
+        Hindrance::Unreadable { .. } => (Kind::Unreadable, true),
+        Hindrance::Removed => (Kind::Membership, true),
+        Hindrance::Reset => (Kind::Recovery, false),
+    };
+    Finding { kind, prevents_start, what: hindrance.to_string() }
 }
 
 /// Opens the directories of a member. As at a start, those in the data directory may be missing.

@@ -7,6 +7,7 @@
 //! | Module | Decides | Carried out by |
 //! | --- | --- | --- |
 //! | `data` | whose data this is, and which of two histories has more | the others |
+//! | `files` | how a member may start, by the files in its directory | `server::member`, `doctor`, `check data` |
 //! | `new_cluster` | whether a member may become a new cluster, and from what | `etcdutl::in_place` |
 //! | `reset` | whether its data may be moved aside, and how it then joins | `etcdutl::in_place` |
 //! | `start` | whether a member may bootstrap, and whether it may serve | `server::member` |
@@ -26,6 +27,7 @@
 //! writes that the other lacks, so only the operator can choose. `etcdctl doctor` reports them.
 
 mod data;
+mod files;
 mod new_cluster;
 mod refusal;
 mod reset;
@@ -35,6 +37,7 @@ use machine::Member;
 
 use crate::join::{Peer, Reply};
 pub use data::{BackupEnd, Data, REVISION_BUMP, Recovered, Source};
+pub use files::{Hindrance, Progress, StartFiles};
 pub use new_cluster::{
     Backups, Choice, check_alone, check_restore_of_latest, choose, former_peers, is_retired,
     steps_on_other_machines,

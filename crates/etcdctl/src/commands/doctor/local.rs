@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use address::Url;
+use automation::recovery::{Hindrance, StartFiles};
 use diagnosis::LocalMember;
 use launch::{Installed, NotFound};
 
@@ -29,11 +30,16 @@ pub(super) fn find() -> Result<Option<Installation>, String> {
         Err(error) => return Err(error.to_string()),
     };
     let config = &installed.config;
+    let files = StartFiles::read(|name| std::fs::read(config.member_dir().join(name)));
+    let hindrance = files.and_then(|files| files.check()).err();
+    // The member's user may be able to read a file that the caller cannot.
+    let hindrance = hindrance.filter(|found| !matches!(found, Hindrance::Unreadable { .. }));
     let member = LocalMember {
         name: config.name.clone(),
         peer_urls: config.initial_advertise_peer_urls.iter().map(Url::without_password).collect(),
         log_command: installed.log_command(),
         down_evidence: None,
+        hindrance: hindrance.map(|hindrance| hindrance.to_string()),
     };
     let mut peer_urls = BTreeSet::from_iter(member.peer_urls.clone());
     let mut listed = Vec::new();

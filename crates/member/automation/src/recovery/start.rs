@@ -1,5 +1,6 @@
 //! The checks at a member's start: whether it may bootstrap after a reset, and whether it may serve after a recovery.
 
+use backend::OwnFile;
 use ids::ClusterId;
 use machine::Member;
 
@@ -13,6 +14,17 @@ pub enum Guard {
     Join,
     /// `member/RESET`: the operator adds it.
     AddByHand,
+}
+
+impl Guard {
+    /// Returns its file.
+    #[must_use]
+    pub fn file(self) -> OwnFile {
+        match self {
+            Self::Join => OwnFile::Join,
+            Self::AddByHand => OwnFile::Reset,
+        }
+    }
 }
 
 /// How a member without data starts.

@@ -240,3 +240,32 @@ fn starter_asks_former_and_configured_peers_until_its_cluster_is_whole() {
     assert_eq!(asked("ad", "b", ""), "d");
     assert_eq!(asked("ade", "bcfg", "ax"), "de");
 }
+
+#[test]
+fn start_files_of_0_5_are_read() {
+    let read = |name: &str, content: &str| {
+        StartFiles::read(|asked| match asked == name {
+            true => Ok(content.as_bytes().to_vec()),
+            false => Err(std::io::ErrorKind::NotFound.into()),
+        })
+    };
+    let hindrance = |name, content| {
+        let found = read(name, content).and_then(|files| files.check()).err();
+        found.map(|hindrance| (hindrance.forbids_start(), hindrance))
+    };
+    let superseded = Hindrance::Superseded("a separate cluster".to_owned());
+    assert_eq!(hindrance("SUPERSEDED", "a separate cluster\n"), Some((true, superseded)));
+    let removed = r#"{"state":"removed","is_confirmed":true}"#;
+    assert_eq!(hindrance("auto-join", removed), Some((false, Hindrance::Removed)));
+    assert_eq!(hindrance("auto-join", r#"{"state":"learner","id":1}"#), None);
+    for (name, guard) in [("JOIN", Guard::Join), ("RESET", Guard::AddByHand)] {
+        let files = read(name, "b=http://b:2380\n").unwrap();
+        assert_eq!((files.reset, files.to_join.len()), (Some(guard), 1));
+        assert_eq!(files.check(), Err(Hindrance::Reset));
+    }
+    let json = r#"{"former_peers":[["b",["http://b"]]],"source":{},"first_revision":1000000000}"#;
+    assert_eq!(read("RECOVERED", json).unwrap().recovered, Some(record("b")));
+    assert!(matches!(hindrance("RECOVERED", "{"), Some((true, Hindrance::Damaged { .. }))));
+    let denied = StartFiles::read(|_| Err(std::io::ErrorKind::PermissionDenied.into()));
+    assert!(denied.unwrap_err().forbids_start());
+}

@@ -48,11 +48,13 @@ pub enum Kind {
     V2Data,
     /// The quota is nearly used.
     Quota,
+    /// A recovery, a reset or `--auto-join` has left a file that decides about the start.
+    Recovery,
 }
 
 impl Kind {
     /// All kinds.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::InUse,
         Self::Rights,
         Self::Unreadable,
@@ -67,6 +69,7 @@ impl Kind {
         Self::Version,
         Self::V2Data,
         Self::Quota,
+        Self::Recovery,
     ];
 
     /// A short name for programs.
@@ -87,6 +90,7 @@ impl Kind {
             Self::Version => "version",
             Self::V2Data => "v2-data",
             Self::Quota => "quota",
+            Self::Recovery => "recovery",
         }
     }
 
@@ -143,6 +147,9 @@ impl Kind {
             }
             Self::Quota => {
                 "compact and defragment ('etcdctl compact', 'etcdctl defrag'), delete keys, or raise --quota-backend-bytes"
+            }
+            Self::Recovery => {
+                "keep the files, run 'etcdctl doctor' to see which cluster serves, and follow the description of the problem"
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::Severity::{Critical, Warning};
 use super::network::{is_down, views};
-use super::{Check, Cluster, Diagnosis, Member, Problem, labels, span};
+use super::{Check, Cluster, Diagnosis, LocalMember, Member, Problem, labels, span};
 use crate::facts::Facts;
 
 /// This many elections within [`ELECTION_WINDOW_SECONDS`] are too many. A rolling restart of three members causes up to three.
@@ -57,7 +57,7 @@ pub(super) fn local_without_peers(cluster: &Cluster, out: &mut Diagnosis) {
         severity: Warning,
         member: Some(&member),
         summary: format!("{}, on this machine, is down", local.name),
-        evidence: evidence.clone(),
+        evidence: with_hindrance(evidence.clone(), Some(local)),
         advice,
         command: local.log_command.clone(),
     });
@@ -94,10 +94,20 @@ fn missing(cluster: &Cluster, member: &Member, out: &mut Diagnosis) {
         severity: Warning,
         member: Some(member),
         summary: format!("{}{place} {state}", member.label()),
-        evidence: format!("its peers do not reach it{}; {error}", from_peer.unwrap_or_default()),
+        evidence: with_hindrance(
+            format!("its peers do not reach it{}; {error}", from_peer.unwrap_or_default()),
+            cluster.as_local(member),
+        ),
         advice,
         command,
     });
+}
+
+fn with_hindrance(evidence: String, local: Option<&LocalMember>) -> String {
+    match local.and_then(|local| local.hindrance.as_ref()) {
+        Some(hindrance) => format!("{evidence}; {hindrance}"),
+        None => evidence,
+    }
 }
 
 /// Advises a change of the membership only if there is a leader, and the member cannot make that change itself.

@@ -54,6 +54,8 @@ pub struct LocalMember {
     pub log_command: String,
     /// The error at its peer port, if nothing listens there.
     pub down_evidence: Option<String>,
+    /// The reason in its data directory why it does not simply start.
+    pub hindrance: Option<String>,
 }
 
 impl LocalMember {

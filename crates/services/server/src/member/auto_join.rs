@@ -9,7 +9,7 @@
 //! ```
 //!
 //! [`automation::join`] makes the decisions, [`join_client`] talks to the other members, [`Waiting`] and [`Probes`] respond meanwhile, and
-//! [`record`] keeps the progress on disk. A member does the same once [after a reset](after_reset), also without the flag.
+//! [`record`] keeps the progress on disk. A member does the same once [after a reset](start_files), also without the flag.
 //!
 //! A member bootstraps only if its backup store has [no earlier cluster](super::earlier_cluster).
 //!
@@ -18,7 +18,6 @@
 //!
 //! Failures of other members and of the network are retried without a time limit. Unusable files and settings end the start.
 
-mod after_reset;
 mod record;
 
 use std::io;
@@ -27,7 +26,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use automation::fitness::Duty;
 use automation::join::{self, Change, Cluster, Dial, Dials, Found, Joiner, JoinerStatus, Wait};
-use automation::recovery;
+use automation::recovery::{self, Progress};
 use axum::Router;
 use axum::http::{HeaderMap, StatusCode};
 use ids::{ClusterId, MemberId};
@@ -38,7 +37,6 @@ use peer::id_header;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use self::record::Record;
 pub(super) use self::record::RecordLock;
 use super::ask_peers::Verdict;
 use super::bootstrap::{self, StartError};
@@ -47,6 +45,7 @@ use super::joining::{self, Joining};
 use super::probes::Probes;
 use super::serve::Listeners;
 use super::start::run_blocking;
+use super::start_files;
 use super::tls_setup::MemberTls;
 use super::waiting::Waiting;
 use crate::config::{AutoJoin, ClusterState, Config};
@@ -63,11 +62,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// A backup store that has forbidden a new cluster is listed again after this time.
 const STORE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Returns the settings for [`prepare`] and [`finish`].
-pub(super) async fn settings_for_joining(config: &Config) -> Result<Config, StartError> {
-    with_files(config, after_reset::apply).await
-}
-
 /// Decides how the member starts, and changes the cluster if it joins. Returns the cluster to which it was added. If it bootstraps,
 /// `config` describes the new cluster afterwards.
 pub(super) async fn prepare(
@@ -82,7 +76,7 @@ pub(super) async fn prepare(
             .await?;
     if has_log && !rejoins(config, &settings, record.as_ref()) {
         // The first start may have been killed before the WAL had the cluster's first entry.
-        if let Some(Record::Bootstrapping { token }) = record {
+        if let Some(Progress::Bootstrapping { token }) = record {
             bootstrap_alone(config, token);
         }
         return Ok(None);
@@ -104,20 +98,20 @@ pub(super) async fn rejoin(
         || config.initial_cluster.iter().all(|(name, _)| *name == config.name)
         || settings.check_member(config).is_err()
         || (!settings.after_removal
-            && matches!(with_files(config, record::read).await?, Some(Record::Removed { .. })))
+            && matches!(with_files(config, record::read).await?, Some(Progress::Removed { .. })))
     {
         return Ok(None);
     }
     tracing::warn!("auto-join: this member replaces itself as soon as the others have a quorum");
     // Like a removed member, it moves its data aside, and never bootstraps.
-    enter(config, &settings, Some(Record::REMOVED), tls, listeners, probes).await
+    enter(config, &settings, Some(Progress::REMOVED), tls, listeners, probes).await
 }
 
 /// Waits until the member has joined or may bootstrap, and records which. Returns the same as [`prepare`].
 async fn enter(
     config: &mut Config,
     settings: &AutoJoin,
-    record: Option<Record>,
+    record: Option<Progress>,
     tls: &MemberTls,
     listeners: &mut Listeners,
     probes: &Probes,
@@ -136,14 +130,14 @@ async fn enter(
     let record = match &joined {
         Some(joined) => {
             config.initial_cluster_state = ClusterState::Existing;
-            Record::Learner { id: joined.member_id.0, is_replacement }
+            Progress::Learner { id: joined.member_id.0, is_replacement }
         }
         None => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let token = join::bootstrap_token(&config.initial_cluster_token, now.as_nanos());
             tracing::info!("auto-join: no other member has data; bootstrapping a new cluster");
             bootstrap_alone(config, token.clone());
-            Record::Bootstrapping { token }
+            Progress::Bootstrapping { token }
         }
     };
     with_files(config, move |config| record::write(config, &record)).await?;
@@ -165,7 +159,7 @@ pub async fn ask_auto_join(
     let record = record::read(config)?;
     if config.has_log() && !rejoins(config, settings, record.as_ref()) {
         let is_joining =
-            matches!(record, Some(Record::Learner { .. })) && !config.force_new_cluster;
+            matches!(record, Some(Progress::Learner { .. })) && !config.force_new_cluster;
         report(match (is_joining, &settings.password) {
             (false, _) => Verdict::Started,
             (true, None) => Verdict::Added,
@@ -210,18 +204,18 @@ pub(super) async fn finish(
     let finished = async {
         // Whatever the record says, it is about the old cluster.
         if config.force_new_cluster {
-            with_files(config, after_reset::clear).await?;
+            with_files(config, start_files::clear_guard).await?;
             return with_files(config, record::clear).await;
         }
         let Some(settings) = &config.auto_join else {
             wait_until_published(&server).await;
-            return with_files(config, after_reset::clear).await;
+            return with_files(config, start_files::clear_guard).await;
         };
         match with_files(config, record::read).await? {
             None => {}
-            Some(Record::Removed { is_confirmed: true }) => return Ok(()),
+            Some(Progress::Removed { is_confirmed: true }) => return Ok(()),
             // This record may have replaced that of a learner.
-            Some(Record::Removed { is_confirmed: false }) => {
+            Some(Progress::Removed { is_confirmed: false }) => {
                 let mut requests = Requests::new(config, settings, &dialler);
                 if !is_still_member(&server, &mut requests).await
                     || !promote(&server, requests).await
@@ -229,18 +223,18 @@ pub(super) async fn finish(
                     return Ok(());
                 }
             }
-            Some(Record::Learner { id, is_replacement }) if id == server.local.member_id.0 => {
+            Some(Progress::Learner { id, is_replacement }) if id == server.local.member_id.0 => {
                 let is_counted = is_replacement && config.auto_join_replace_interval.is_some();
                 server.jobs.send_modify(|jobs| jobs.is_recent_replacement = is_counted);
                 if !promote(&server, Requests::new(config, settings, &dialler)).await {
                     return Ok(());
                 }
             }
-            Some(Record::Bootstrapping { .. } | Record::Learner { .. }) => {
+            Some(Progress::Bootstrapping { .. } | Progress::Learner { .. }) => {
                 wait_until_published(&server).await;
             }
         }
-        with_files(config, after_reset::clear).await?;
+        with_files(config, start_files::clear_guard).await?;
         with_files(config, move |config| lock.clear_unless_removed(config)).await
     };
     if let Err::<(), StartError>(error) = finished.await {
@@ -299,8 +293,8 @@ fn may_bootstrap(config: &Config) -> bool {
 }
 
 /// Returns true if a member with a WAL gives up its data and joins again.
-fn rejoins(config: &Config, settings: &AutoJoin, record: Option<&Record>) -> bool {
-    record == Some(&Record::REMOVED)
+fn rejoins(config: &Config, settings: &AutoJoin, record: Option<&Progress>) -> bool {
+    record == Some(&Progress::REMOVED)
         && settings.after_removal
         && !config.force_new_cluster
         && settings.check_member(config).is_ok()
@@ -342,15 +336,15 @@ impl<'a> Newcomer<'a> {
         config: &'a Config,
         settings: &'a AutoJoin,
         dialler: &Dialler,
-        record: Option<&Record>,
+        record: Option<&Progress>,
     ) -> Result<Self, StartError> {
         settings.check_member(config).map_err(|why| StartError::System {
             what: "--auto-join",
             source: io::Error::other(why),
         })?;
         let has_data_to_move = match record {
-            Some(Record::Removed { .. }) => true,
-            Some(Record::Bootstrapping { .. } | Record::Learner { .. }) => false,
+            Some(Progress::Removed { .. }) => true,
+            Some(Progress::Bootstrapping { .. } | Progress::Learner { .. }) => false,
             // The WAL is lost. A start with `--auto-join` writes the record before it creates a database.
             None => config.db_path().exists(),
         };

@@ -27,6 +27,7 @@ mod rivals;
 mod serve;
 mod stages;
 mod start;
+mod start_files;
 mod stop;
 #[cfg(test)]
 mod tests;

@@ -3,41 +3,19 @@
 //! [`Starter`] has the rule. The member asks once its cluster has a quorum, just before it serves clients. If it gives way, it writes
 //! `member/SUPERSEDED`, with which it does not start again. [`close_record`] ends the check when a recovered cluster is whole.
 
-use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use automation::recovery::{self, Recovered, Rival, Starter};
+use automation::recovery::{self, Rival, Starter};
 use backend::OwnFile;
 use vfs::real::RealDir;
 
 use super::bootstrap::StartError;
 use super::start::run_blocking;
-use crate::config::Config;
 use crate::state::Server;
 
 /// Pause before a rival that gives way is asked again.
 const PAUSE: Duration = Duration::from_millis(200);
-
-/// Reads `member/RECOVERED`.
-pub(super) fn read_record(config: &Config) -> Result<Option<Recovered>, StartError> {
-    let what = "read the record of a recovery; delete it if it is damaged";
-    let parse = |bytes: Vec<u8>| Ok(serde_json::from_slice(&bytes)?);
-    let record = read(config, OwnFile::Recovered).and_then(|bytes| bytes.map(parse).transpose());
-    record.map_err(failed(what, config, OwnFile::Recovered))
-}
-
-/// Fails if the member has given way at an earlier start.
-pub(super) fn check_not_superseded(config: &Config) -> Result<(), StartError> {
-    let found = read(config, OwnFile::Superseded);
-    let Some(reason) = found.map_err(failed("read", config, OwnFile::Superseded))? else {
-        return Ok(());
-    };
-    Err(StartError::System {
-        what: "an earlier start has found",
-        source: io::Error::other(String::from_utf8_lossy(&reason).trim().to_owned()),
-    })
-}
 
 /// Returns when the member may serve.
 pub(super) async fn check(server: &Server) -> Result<(), Rival> {
@@ -118,27 +96,7 @@ async fn write(server: &Server, file: OwnFile, content: String) -> Result<(), St
     run_blocking(move || {
         let dir = RealDir::open(config.member_dir());
         dir.and_then(|dir| file.replace(&*dir, content.as_bytes()))
-            .map_err(failed("write", &config, file))
+            .map_err(|source| StartError::System { what: file.name(), source })
     })
     .await
-}
-
-fn read(config: &Config, file: OwnFile) -> io::Result<Option<Vec<u8>>> {
-    match RealDir::open(config.member_dir()) {
-        Ok(dir) => file.read(&*dir),
-        // A later step creates the directory, or reports why it cannot be opened.
-        Err(_) => Ok(None),
-    }
-}
-
-fn failed(
-    what: &'static str,
-    config: &Config,
-    file: OwnFile,
-) -> impl FnOnce(io::Error) -> StartError + use<> {
-    let path = config.member_dir().join(file.name());
-    move |error| StartError::System {
-        what,
-        source: io::Error::other(format!("{}: {error}", path.display())),
-    }
 }

@@ -107,7 +107,7 @@ impl Member {
             tracing.map(|tracing| Traces::start(tracing, version)).transpose()?.unzip();
         let (limits, dialler) = (memory::Limits::new(config.memory_limit), resources.dialler);
         let (pipeline, node_inbox) = new_pipeline(&parts, &limits, dialler, unix_ms);
-        let recovered = super::rivals::read_record(&config)?.map(Box::new);
+        let recovered = super::start_files::read(&config)?.recovered.map(Box::new);
         let server = new_server(Arc::new(config), &parts, pipeline, resources, traces, epoch)?;
         server.jobs.send_modify(|jobs| (jobs.is_starting, jobs.recovered) = (true, recovered));
         let config = &server.config;

@@ -114,9 +114,8 @@ impl BoundMember {
         probes: &mut Probes,
     ) -> Result<Member, StartError> {
         let Self { config: configured, tls, tokens, audit, mut listeners, .. } = self;
-        let mut config = auto_join::settings_for_joining(&configured).await?;
-        let own_config = config.clone();
-        run_blocking(move || super::rivals::check_not_superseded(&own_config)).await?;
+        let own_config = configured.clone();
+        let mut config = run_blocking(move || super::start_files::apply(&own_config)).await?;
         let joined = auto_join::prepare(&mut config, &tls, &mut listeners, probes).await?;
         let unix_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)

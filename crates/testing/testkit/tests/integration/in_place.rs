@@ -420,7 +420,16 @@ fn in_place_restores_on_all_members_give_one_cluster_when_they_start_together() 
 
     for member in others {
         site.kill(member);
+        let check = || {
+            let mut etcdutl = Command::new(site.utl_command(member).get_program());
+            let output = etcdutl.args(["check", "data"]).arg(site.data(member)).timed_output();
+            String::from_utf8(output.unwrap().stdout).unwrap()
+        };
+        let report = check();
+        assert!(report.contains("no member will start") && report.contains(refusal), "{report}");
         let output = succeeds(&site, member, RESET, "It joins by itself");
+        let report = check();
+        assert!(report.contains("a member will start") && report.contains("was reset"), "{report}");
         assert!(!output.to_lowercase().contains("later writes"), "{output}");
         site.start(member, &[]);
     }

@@ -7,13 +7,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use automation::recovery::Progress;
 use backend::OwnFile;
 use locks::Mutex;
-use serde::{Deserialize, Serialize};
 use vfs::real::RealDir;
 
 use crate::config::Config;
 use crate::member::bootstrap::{self, StartError};
+use crate::member::start_files;
 
 /// Name of the directories with the data of a removed member.
 const REMOVED: &str = "removed";
@@ -22,32 +23,6 @@ const REMOVED: &str = "removed";
 /// [`RecordLock::clear_unless_removed`].
 #[derive(Debug, Clone, Default)]
 pub(in crate::member) struct RecordLock(Arc<Mutex<()>>);
-
-/// Unfinished work, or the end of the membership. A voter has no record.
-#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase", tag = "state")]
-pub(super) enum Record {
-    /// The member bootstraps a cluster with this token.
-    Bootstrapping { token: String },
-    /// The member has added itself, and is not promoted yet.
-    Learner {
-        id: u64,
-        /// Whether it has removed its predecessor.
-        #[serde(default)]
-        is_replacement: bool,
-    },
-    /// The member has stopped as removed.
-    Removed {
-        /// Whether its cluster has said so. retcd 0.4 does not write this field, and took a status 403 from any server for a removal.
-        #[serde(default)]
-        is_confirmed: bool,
-    },
-}
-
-impl Record {
-    /// The member was removed from its cluster.
-    pub(super) const REMOVED: Self = Self::Removed { is_confirmed: true };
-}
 
 fn path(config: &Config) -> PathBuf {
     config.member_dir().join(OwnFile::AutoJoin.name())
@@ -58,16 +33,12 @@ pub(super) fn has_old_data(config: &Config) -> bool {
     config.data_dir.join(REMOVED).exists() || config.db_path().with_file_name(REMOVED).exists()
 }
 
-pub(super) fn read(config: &Config) -> Result<Option<Record>, StartError> {
-    let path = path(config);
-    let content = RealDir::open(config.member_dir()).and_then(|dir| OwnFile::AutoJoin.read(&*dir));
-    let read = content
-        .and_then(|content| Ok(content.map(|bytes| serde_json::from_slice(&bytes)).transpose()?));
-    allow_missing(read).map_err(failed("read the state of --auto-join", &path))
+pub(super) fn read(config: &Config) -> Result<Option<Progress>, StartError> {
+    Ok(start_files::read(config)?.progress)
 }
 
 /// Replaces the record atomically and durably.
-pub(super) fn write(config: &Config, record: &Record) -> Result<(), StartError> {
+pub(super) fn write(config: &Config, record: &Progress) -> Result<(), StartError> {
     let path = path(config);
     let write = || {
         OwnFile::AutoJoin
@@ -79,13 +50,13 @@ pub(super) fn write(config: &Config, record: &Record) -> Result<(), StartError> 
 impl RecordLock {
     pub(super) fn write_removed(&self, config: &Config) -> Result<(), StartError> {
         let _guard = self.0.lock_for_long();
-        write(config, &Record::REMOVED)
+        write(config, &Progress::REMOVED)
     }
 
     /// Deletes the record of finished work. A member can learn of its removal while it finishes, and its next start needs that record.
     pub(super) fn clear_unless_removed(&self, config: &Config) -> Result<(), StartError> {
         let _guard = self.0.lock_for_long();
-        if read(config)? == Some(Record::REMOVED) { Ok(()) } else { clear(config) }
+        if read(config)? == Some(Progress::REMOVED) { Ok(()) } else { clear(config) }
     }
 }
 
@@ -157,16 +128,13 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-pub(super) fn allow_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+fn allow_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     result.or_else(|error| {
         if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) }
     })
 }
 
-pub(super) fn failed(
-    what: &'static str,
-    path: &Path,
-) -> impl FnOnce(io::Error) -> StartError + use<> {
+fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StartError + use<> {
     let path = path.display().to_string();
     move |error| StartError::System {
         what,
@@ -184,7 +152,7 @@ mod tests {
         let config = Config::new(dir.path().join("data"));
         fs::create_dir_all(config.member_dir()).unwrap();
         let lock = RecordLock::default();
-        let learner = Record::Learner { id: 1, is_replacement: false };
+        let learner = Progress::Learner { id: 1, is_replacement: false };
         write(&config, &learner).unwrap();
         lock.clear_unless_removed(&config).unwrap();
         assert_eq!(read(&config).unwrap(), None);
@@ -199,7 +167,7 @@ mod tests {
                 }
             });
             lock.clear_unless_removed(&config).unwrap();
-            assert_eq!(read(&config).unwrap(), Some(Record::REMOVED));
+            assert_eq!(read(&config).unwrap(), Some(Progress::REMOVED));
         }
     }
 
@@ -218,7 +186,7 @@ mod tests {
             for content in ["first", "second"] {
                 let files = ["snap/db", "wal/0.wal", "QUARANTINED"].map(|name| member.join(name));
                 files.iter().try_for_each(|file| fs::write(file, content)).unwrap();
-                write(&config, &Record::REMOVED).unwrap();
+                write(&config, &Progress::REMOVED).unwrap();
                 // A repeated move keeps the copy.
                 (0..2).try_for_each(|_| move_data_aside(&config)).unwrap();
                 for file in files {
@@ -245,8 +213,8 @@ mod tests {
             }
             fs::write(config.db_path(), content).unwrap();
             fs::write(wal.join("0.wal"), content).unwrap();
-            write(&config, &Record::REMOVED).unwrap();
-            assert_eq!(read(&config).unwrap(), Some(Record::REMOVED));
+            write(&config, &Progress::REMOVED).unwrap();
+            assert_eq!(read(&config).unwrap(), Some(Progress::REMOVED));
             if is_interrupted {
                 fs::create_dir(wal.join("removing")).unwrap();
                 fs::rename(wal.join("0.wal"), wal.join("removing/0.wal")).unwrap();
