@@ -1,8 +1,10 @@
 //! `endpoint health`, `status` and `hashkv`.
 
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 use client::Client;
+use ids::ClusterId;
 use proto::etcdserverpb::AlarmType;
 use rpc::errors::Error as Etcd;
 use tokio::task::JoinSet;
@@ -23,12 +25,21 @@ pub(crate) fn health(invocation: &Invocation<'_>) -> Outcome {
             checks.spawn(check_health(globals.clone(), endpoint));
         }
         let mut list = Vec::new();
+        let mut clusters = BTreeMap::new();
         while let Some(check) = checks.join_next().await {
-            list.push(
-                check.map_err(|error| Failure::error(format!("check an endpoint: {error}")))?,
-            );
+            let (health, cluster_id) =
+                check.map_err(|error| Failure::error(format!("check an endpoint: {error}")))?;
+            clusters.extend(cluster_id.map(|id| (id, health.endpoint.clone())));
+            list.push(health);
         }
         show(Answer::EndpointHealth(&list), globals.style)?;
+        if invocation.flags.bool("cluster") && clusters.len() > 1 {
+            let each = clusters.iter().map(|(id, url)| format!("{url} in {}", ClusterId(*id)));
+            return Err(Failure::error(format!(
+                "unhealthy cluster: the members are in different clusters: {}. Restart none of them, and run `etcdctl doctor`",
+                Vec::from_iter(each).join(", ")
+            )));
+        }
         if list.iter().any(|health| !health.error.is_empty()) {
             return Err(Failure::error("unhealthy cluster"));
         }
@@ -37,8 +48,8 @@ pub(crate) fn health(invocation: &Invocation<'_>) -> Outcome {
 }
 
 /// Checks an endpoint with a linearizable read, which needs a quorum, and for alarms. A read that is refused for lack of
-/// permission also went through consensus, so it counts as a success.
-async fn check_health(globals: Globals, endpoint: String) -> Health {
+/// permission also went through consensus, so it counts as a success. Also returns the ID of the endpoint's cluster.
+async fn check_health(globals: Globals, endpoint: String) -> (Health, Option<u64>) {
     let mut health = Health {
         endpoint: endpoint.clone(),
         is_healthy: false,
@@ -49,7 +60,7 @@ async fn check_health(globals: Globals, endpoint: String) -> Health {
         Ok(client) => client,
         Err(failure) => {
             health.error = failure.text.unwrap_or_default();
-            return health;
+            return (health, None);
         }
     };
     let start = Instant::now();
@@ -60,10 +71,13 @@ async fn check_health(globals: Globals, endpoint: String) -> Health {
         Err(error) if error.etcd() == Some(Etcd::PermissionDenied) => {}
         Err(error) => {
             health.error = error.to_string();
-            return health;
+            return (health, None);
         }
     }
-    match client.alarm(alarm::get()).await {
+    let alarms = client.alarm(alarm::get()).await;
+    let header = alarms.as_ref().ok().and_then(|response| response.header.as_ref());
+    let cluster_id = header.map(|header| header.cluster_id).filter(|id| *id != 0);
+    match alarms {
         Ok(response) if response.alarms.is_empty() => health.is_healthy = true,
         Ok(response) => {
             health.error = "Active Alarm(s): ".to_owned();
@@ -77,7 +91,7 @@ async fn check_health(globals: Globals, endpoint: String) -> Health {
         }
         Err(_) => health.error = "Unable to fetch the alarm list".to_owned(),
     }
-    health
+    (health, cluster_id)
 }
 
 pub(crate) fn status(invocation: &Invocation<'_>) -> Outcome {

@@ -449,6 +449,8 @@ fn in_place_recovery_serves_beside_old_members_that_have_started_first() {
     (1..3).for_each(|member| site.wait_for_value(member, "old"));
     site.start(0, &[]);
     site.wait_for_value(0, "new");
+    let error = site.ctl(1, "endpoint health --cluster").unwrap_err();
+    assert!(error.contains("the members are in different clusters"), "{error}");
 
     (1..3).for_each(|member| site.kill(member));
     for member in 1..3 {
