@@ -70,6 +70,7 @@ restore:
   # s3://BUCKET/PREFIX, as in backups.url; see `s3`.
   url: ""
   # Or the name of a PersistentVolumeClaim, and a snapshot file or backup directory in it. Empty path: the directory of backups.claim.
+  # After a lost quorum: the claim of a remaining member, such as data-kv-0, and the path "data".
   claim: ""
   path: ""
   # At most one of these, such as "2026-01-31T14:05:00Z" or 1234. Both empty: the latest state.

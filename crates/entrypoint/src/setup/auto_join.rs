@@ -1,4 +1,4 @@
-//! With `--auto-join`, only the member that bootstraps the cluster restores a backup.
+//! With `--auto-join`, only the member that bootstraps the cluster restores a backup, or recovers the data directory of an old member.
 //!
 //! `etcd ask-peers` waits until it is clear whether this member bootstraps, and answers the probes until the preparation is done.
 //! The verdict is final: the flags of the later `etcd` allow nothing else, so it cannot bootstrap an empty, open cluster by itself.
@@ -44,7 +44,7 @@ fn follow_verdict(
             if let Some(backup) = &settings.backup {
                 let backup = backup.as_ref().map_err(|error| anyhow!("{error:#}"))?;
                 let source = Path::new(backup.first().context("the restore has no source")?);
-                restore_once(member, source, || restore(member, backup, signals))?;
+                restore_once(member, source, || restore(member, source, backup, signals))?;
             }
         }
         // A first start may have been interrupted, or the password is new in an existing cluster.
@@ -78,7 +78,7 @@ fn read_verdict(asking: &mut Child, signals: &Signals) -> Result<String> {
     Ok(line.context("read the output of etcd")?.unwrap_or_default())
 }
 
-fn restore(member: &Member, backup: &[String], signals: &Signals) -> Result<()> {
+fn restore(member: &Member, source: &Path, backup: &[String], signals: &Signals) -> Result<()> {
     let data = create_data_dir(&member.data_dir())?;
     remove_empty_member(&data)?;
     // A restore needs an empty directory. The member generates these certificates again.
@@ -87,10 +87,27 @@ fn restore(member: &Member, backup: &[String], signals: &Signals) -> Result<()> 
     // As in a bootstrap without a backup, the new cluster must not get the ids of an earlier one.
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     let token = member.value("initial-cluster-token").unwrap_or("etcd-cluster");
-    let mut command = restore_command(member, &data);
+    let mut command = match source.join("member").is_dir() {
+        true => recover_command(member, &data),
+        false => restore_command(member, &data),
+    };
     command.arg(format!("--initial-cluster-token={token}-{now}")).args(backup);
     eprintln!("entrypoint: no member has data: restoring the backup into a new cluster");
     let status = signals.wait(&mut command.spawn().context("run etcdutl")?)?;
     ensure!(status.success(), "etcdutl could not restore the backup: {status}");
     Ok(())
+}
+
+/// Returns `etcdutl recover` with this member's flags. The caller adds the old data directory, which may be read-only.
+fn recover_command(member: &Member, data: &Path) -> Command {
+    let name = member.value("name").unwrap_or("default");
+    let urls = member.value("initial-advertise-peer-urls").unwrap_or("http://localhost:2380");
+    let mut command = Command::new("etcdutl");
+    // The old member's pod may still be stopping.
+    command.args(["recover", "--timeout=0", "--name", name, "--initial-advertise-peer-urls", urls]);
+    command.arg("--data-dir").arg(data);
+    if let Some(wal) = member.wal_dir() {
+        command.arg("--wal-dir").arg(wal);
+    }
+    command
 }

@@ -42,8 +42,8 @@ pub enum NotFound {
     Nowhere,
     /// The same, in a pod.
     #[error(
-        "this is a pod, whose member cannot be stopped from inside. With the Helm chart, save a snapshot on a remaining member, and install \
-         a release that restores it: see \"Restore\" in reference/chart.md of the manual. To work on a claim that no member uses, name a \
+        "this is a pod, whose member cannot be stopped from inside. With the Helm chart, install a new release from the backups, or \
+         from the volume of a remaining member: see \"Restore\" and \"Recover from a lost quorum\" in reference/chart.md of the manual. To work on a claim that no member uses, name a \
          file with the member's settings with --settings"
     )]
     InPod,

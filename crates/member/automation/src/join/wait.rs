@@ -2,6 +2,10 @@
 
 use ids::{ClusterId, MemberId};
 
+/// The member of a pod cannot be stopped for `etcdutl recover --in-place`.
+const IN_HELM: &str = "install a new release from that member's volume instead: see \"Recover from a lost quorum\" in reference/chart.md \
+    of the manual";
+
 /// Why the member cannot go on yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "each message describes its variant")]
@@ -85,14 +89,16 @@ pub enum Wait {
     NoTls(String),
     #[error(
         "the cluster has no quorum, or its client URL cannot be reached ({0}). Start its other members; if a majority is lost for \
-         good, run `etcdutl recover --in-place` on a remaining member"
+         good, run `etcdutl recover --in-place` on a remaining member. With Helm, {in_helm}",
+        in_helm = IN_HELM
     )]
     NoQuorum(String),
     #[error(
         "the cluster has no quorum, because too many of its voters have no data. If their volumes are only unmounted, mount them and \
          restart those members. Otherwise stop a remaining member, run `etcdutl recover --in-place` \
          there, and start it again; this member then joins it. (A voter that was just added with `member add` must start without \
-         --auto-join.)"
+         --auto-join.) With Helm, {in_helm}",
+        in_helm = IN_HELM
     )]
     LostQuorum,
     #[error(

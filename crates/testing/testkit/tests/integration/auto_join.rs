@@ -322,6 +322,23 @@ fn auto_join_in_the_image_serves_no_empty_or_outdated_state_beside_its_backups()
 }
 
 #[test]
+fn image_recovers_from_the_data_directory_of_a_survivor() {
+    let mut old = Site::running(3, &[]);
+    // The write now needs m0's WAL.
+    old.stop(2);
+    old.wait_until(0, "it accepts a write", || old.ctl(0, "put k last").is_ok());
+    (0..2).for_each(|member| old.kill(member));
+
+    let mut site = Site::new(1, &[]);
+    let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
+    let survivor = old.data(0);
+    let variables = [("ETCD_AUTO_JOIN", "true"), ("ETCD_RESTORE_URL", survivor.to_str().unwrap())];
+    site.start_program(0, &entrypoint, &[], &variables);
+    site.wait_for_value(0, "last");
+    site.wait_for_voters(0, 1);
+}
+
+#[test]
 fn image_without_auto_join_creates_no_empty_cluster_beside_its_backups() {
     let mut site = Site::new(3, &["--election-timeout=500"]);
     let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
