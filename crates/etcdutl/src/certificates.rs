@@ -279,7 +279,7 @@ fn commit(pki: Pki, folder: &str, next: &str) -> Outcome {
     let mut place = None;
     let keys = pki.keys_of_new_cas();
     for key in &keys {
-        let found = work_tree::place_of(key);
+        let found = work_tree::place_for_new(key);
         place =
             Some(found.map_err(|danger| Failure::error(format!("no key was created: {danger}")))?);
     }

@@ -7,7 +7,7 @@
 //! | `Outside` | no directory above it has `.git` | a `.gitignore`, in case the directory becomes a repository later |
 //! | `Encrypted` | git would add it through a filter that encrypts, such as git-crypt's | it is staged at once, so `git clean` spares it, and a reference keeps it |
 //!
-//! The caller asks [`place_of`] before it writes a key, and calls [`Place::protect`] afterwards. Git itself evaluates its attributes and
+//! The caller asks [`place_for_new`] before it writes a key, and calls [`Place::protect`] afterwards. Git itself evaluates its attributes and
 //! ignore files. If git is missing or refuses the repository, the place is unknown, and is refused too.
 
 use std::collections::BTreeSet;
@@ -49,6 +49,20 @@ pub(crate) fn place_of(key: &Path) -> Result<Place, String> {
     ))
 }
 
+/// Like [`place_of`], for a key that is about to be written. Git must also be able to stage it.
+pub(crate) fn place_for_new(key: &Path) -> Result<Place, String> {
+    let place = place_of(key)?;
+    if let Place::Encrypted(top) = &place {
+        text_of(git(top).arg("write-tree")).map_err(|error| {
+            format!(
+                "git cannot stage {} ({error}). If a file has a conflict, resolve it first",
+                key.display()
+            )
+        })?;
+    }
+    Ok(place)
+}
+
 /// Returns the top directory of the work tree around a resolved path.
 pub(crate) fn top_of(path: &Path) -> Option<&Path> {
     path.ancestors().find(|directory| directory.join(".git").exists())
@@ -85,11 +99,6 @@ fn obstacle(top: &Path, key: &Path) -> io::Result<Option<&'static str>> {
     if ignored.status.code() != Some(1) {
         check_status(&ignored)?;
         return Ok(Some("git ignores the file"));
-    }
-    // Staging the file would drop the other side's keys.
-    let unmerged = ["--literal-pathspecs", "ls-files", "--unmerged", "--"];
-    if !text_of(git(top).args(unmerged).arg(key))?.is_empty() {
-        return Ok(Some("the file has a conflict"));
     }
     Ok(None)
 }

@@ -25,7 +25,7 @@ pub(crate) fn keygen(invocation: &Invocation<'_>) -> Outcome {
             public_keys(path).map_err(|error| failure("read", path.display(), &error))?.join("\n")
         }
         false => {
-            let place = work_tree::place_of(path)
+            let place = work_tree::place_for_new(path)
                 .map_err(|danger| Failure::error(format!("no key was created: {danger}")))?;
             let public =
                 add_key(path).map_err(|error| failure("add a key to", path.display(), &error))?;

@@ -58,6 +58,7 @@ fn work_tree_that_does_not_encrypt_gets_no_keys() {
         ),
         (format!("{ENCRYPT}; echo '**/ca/** filter=hide' >.gitattributes"), "git does not encrypt"),
         (format!("{ENCRYPT}; echo '*key*' >.gitignore"), "git ignores"),
+        (format!("{ENCRYPT}; touch .git/index.lock"), "git cannot stage"),
         ("rm -r .git; echo 'gitdir: missing' >.git".to_owned(), "git cannot tell"),
     ] {
         let folder = tempfile::tempdir().unwrap();
