@@ -322,10 +322,15 @@ impl Member {
         self.variables.insert("ETCD_INITIAL_CLUSTER".to_owned(), members.join(","));
     }
 
-    /// Returns true if the member has a backup store and no data, and may create a cluster from `--initial-cluster`.
+    /// Returns true if a setting names a backup store, or a runtime file, which may name one.
+    pub(crate) fn may_have_store(&self) -> bool {
+        self.value("backup-url").is_some() || self.value("runtime-config-file").is_some()
+    }
+
+    /// Returns true if the member may have a backup store, has no data, and may create a cluster from `--initial-cluster`.
     pub(crate) fn may_bootstrap_beside_backups(&self) -> bool {
         let is_set = |flag| self.value(flag).is_some_and(|value| !value.is_empty());
-        is_set("backup-url")
+        self.may_have_store()
             && self.value("initial-cluster-state") != Some("existing")
             && !["discovery", "discovery-srv", "discovery-endpoints"].into_iter().any(is_set)
             && !data_dir::has_data(&self.data_dir())

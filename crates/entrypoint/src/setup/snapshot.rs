@@ -95,7 +95,7 @@ pub(super) fn restore_command(member: &Member, data: &Path) -> Command {
 /// Returns the output of `etcd ask-peers`, which waits until a majority of the members is there, and checks the backup store.
 fn ask_peers(member: &Member, data: &Path, signals: &Signals) -> Result<String> {
     let has_peers = member.value("initial-cluster").is_some_and(|members| members.contains(','));
-    if !has_peers && member.value("backup-url").is_none() {
+    if !has_peers && !member.may_have_store() {
         return Ok("new".to_owned());
     }
     let scratch = data.join(SCRATCH);

@@ -342,8 +342,9 @@ fn image_recovers_from_the_data_directory_of_a_survivor() {
 fn image_without_auto_join_creates_no_empty_cluster_beside_its_backups() {
     let mut site = Site::new(3, &["--election-timeout=500"]);
     let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
-    let store = site.path("store");
-    let variables = [("ETCD_BACKUP_URL", store.to_str().unwrap())];
+    let file = site.path("runtime.yaml");
+    std::fs::write(&file, format!("backup-url: {}\n", site.path("store").display())).unwrap();
+    let variables = [("ETCD_RUNTIME_CONFIG_FILE", file.to_str().unwrap())];
     (0..2).for_each(|member| site.start_program(member, &entrypoint, &[], &variables));
     site.wait_until(0, "it accepts writes", || site.ctl(0, "put k v").is_ok());
     site.wait_until(0, "it has taken a backup", || site.ctl(0, "snapshot create").is_ok());
