@@ -122,7 +122,8 @@ fn refuse(args: &[String], notices: &[Notice], why: &str, lacks_client_urls: boo
 ///
 /// With `--auto-join` it prints whether this member bootstraps; see [`server::ask_auto_join`]. After `new` and `added-without-auth`,
 /// it answers the probes until its standard input is closed, so that the caller has time to restore a backup and enable authentication.
-/// That caller names the backup in `RETCD_PLANNED_RESTORE_URL` and `RETCD_PLANNED_RESTORE_CHAIN`.
+/// That caller names the backup in `RETCD_PLANNED_RESTORE_URL` and `RETCD_PLANNED_RESTORE_CHAIN`. Without `--auto-join`, it sets
+/// `RETCD_PLANNED_EMPTY_START` if it restores nothing.
 fn ask_peers(config: &server::Config) -> ExitCode {
     // The log goes to standard error, whatever the flags say.
     log::install_default(log::Level::Info);
@@ -140,11 +141,12 @@ fn ask_peers(config: &server::Config) -> ExitCode {
         let chain = std::env::var("RETCD_PLANNED_RESTORE_CHAIN").ok();
         let url = std::env::var("RETCD_PLANNED_RESTORE_URL").ok();
         let restore = url.map(|url| server::PlannedRestore { url, chain });
+        let starts_empty = std::env::var_os("RETCD_PLANNED_EMPTY_START").is_some();
         let asked = match &config.auto_join {
             Some(settings) => {
                 runtime.block_on(server::ask_auto_join(config, settings, restore, report))
             }
-            None => runtime.block_on(server::ask_peers(config)).map(print),
+            None => runtime.block_on(server::ask_peers(config, starts_empty)).map(print),
         };
         runtime.shutdown_background();
         Ok(asked?)

@@ -26,7 +26,7 @@ const SCRATCH: &str = "ask-peers.tmp";
 pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -> Result<()> {
     let data = create_data_dir(&member.data_dir())?;
     remove_empty_member(&data)?;
-    match ask_peers(member, &data, signals)?.trim() {
+    match ask_peers(member, &data, &[], signals)?.trim() {
         "new" => {}
         "added" => {
             eprintln!(
@@ -60,7 +60,7 @@ pub(super) fn restore(member: &mut Member, snapshot: &Path, signals: &Signals) -
 /// Fails if the member would create an empty cluster beside the backups of an earlier one. If a peer knows this member, `etcd` decides.
 pub(super) fn check_store(member: &Member, signals: &Signals) -> Result<()> {
     let data = create_data_dir(&member.data_dir())?;
-    ask_peers(member, &data, signals).map(drop)
+    ask_peers(member, &data, &[("RETCD_PLANNED_EMPTY_START", "true")], signals).map(drop)
 }
 
 /// Removes the empty folders that a refused or interrupted start leaves behind.
@@ -93,7 +93,12 @@ pub(super) fn restore_command(member: &Member, data: &Path) -> Command {
 }
 
 /// Returns the output of `etcd ask-peers`, which waits until a majority of the members is there, and checks the backup store.
-fn ask_peers(member: &Member, data: &Path, signals: &Signals) -> Result<String> {
+fn ask_peers(
+    member: &Member,
+    data: &Path,
+    planned: &[(&str, &str)],
+    signals: &Signals,
+) -> Result<String> {
     let has_peers = member.value("initial-cluster").is_some_and(|members| members.contains(','));
     if !has_peers && !member.may_have_store() {
         return Ok("new".to_owned());
@@ -101,6 +106,7 @@ fn ask_peers(member: &Member, data: &Path, signals: &Signals) -> Result<String> 
     let scratch = data.join(SCRATCH);
     let mut command = Command::new("etcd");
     member.configure(command.arg("ask-peers"));
+    command.envs(planned.iter().copied());
     command.env_remove("ETCD_DATA_DIR").arg("--data-dir").arg(&scratch).stdout(Stdio::piped());
     let mut child = command.spawn().context("run etcd")?;
     let status = signals.wait(&mut child);

@@ -39,6 +39,8 @@ const PAUSE: Duration = Duration::from_millis(250);
 pub enum Verdict {
     /// It has never run, so it may be restored.
     New,
+    /// The same, and a peer runs its cluster already, so the backups may be that cluster's own.
+    Expected,
     /// It has never run, but its cluster has started without it. It gets its data from the leader, since its file may differ from
     /// the one that the others restored.
     Late,
@@ -57,7 +59,7 @@ impl Verdict {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::New => "new",
+            Self::New | Self::Expected => "new",
             Self::Late => "late",
             Self::Started => "started",
             Self::Removed => "removed",
@@ -80,12 +82,16 @@ struct Identity {
     initial_ids: BTreeSet<u64>,
 }
 
-/// Asks the other members until there is a verdict, however long that takes.
+/// Asks the other members until there is a verdict, however long that takes. A member that `starts_empty`, without a restore, asks only if
+/// its backup store may have an earlier cluster.
 ///
 /// # Errors
 /// `--initial-cluster` does not name this member, a certificate cannot be used, or a peer listener cannot be opened. Or the member
 /// would create a cluster, but its backup store has an earlier cluster.
-pub async fn ask_peers(config: &Config) -> Result<Verdict, StartError> {
+pub async fn ask_peers(config: &Config, starts_empty: bool) -> Result<Verdict, StartError> {
+    if starts_empty && earlier_cluster::check_none(config, None).await.is_ok() {
+        return Ok(Verdict::New);
+    }
     let own = Identity::new(config).ok_or_else(|| StartError::System {
         what: "find this member in --initial-cluster",
         source: std::io::Error::other(format!("no member is named {}", config.name)),
@@ -192,7 +198,7 @@ impl Identity {
             && rows.iter().map(|row| row.id).collect::<BTreeSet<_>>() == self.initial_ids;
         Ok(match rows.iter().find(|row| row.id == self.member_id.0) {
             Some(row) if row.client_urls.is_empty() && can_join => Verdict::Late,
-            Some(row) if row.client_urls.is_empty() => Verdict::New,
+            Some(row) if row.client_urls.is_empty() => Verdict::Expected,
             Some(_) => Verdict::Started,
             None => Verdict::Removed,
         })
@@ -211,7 +217,7 @@ impl Identity {
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Added, Late, New, Removed, Started};
+    use super::Verdict::{Added, Expected, Late, New, Removed, Started};
     use super::*;
 
     #[test]
@@ -253,10 +259,10 @@ mod tests {
             name: name.to_owned(),
             client_urls: has_run.then(|| "http://a:2379".to_owned()).into_iter().collect(),
         };
-        assert_eq!(own.find(ClusterId(1), &[row(7, "", false)]), Ok(New));
-        assert_eq!(own.find(ClusterId(1), &[row(7, "", false), row(9, "b", false)]), Ok(New));
+        assert_eq!(own.find(ClusterId(1), &[row(7, "", false)]), Ok(Expected));
+        assert_eq!(own.find(ClusterId(1), &[row(7, "", false), row(9, "b", false)]), Ok(Expected));
         assert_eq!(own.find(ClusterId(1), &[row(7, "", false), row(9, "b", true)]), Ok(Late));
-        assert_eq!(own.find(ClusterId(1), &[row(7, "", false), row(5, "c", true)]), Ok(New));
+        assert_eq!(own.find(ClusterId(1), &[row(7, "", false), row(5, "c", true)]), Ok(Expected));
         assert_eq!(own.find(ClusterId(1), &[row(7, "a", true)]), Ok(Started));
         assert_eq!(own.find(ClusterId(1), &[row(8, "a", true)]), Ok(Removed));
         assert_eq!(own.find(ClusterId(2), &[row(8, "", false)]), Ok(Added));

@@ -340,15 +340,19 @@ fn image_recovers_from_the_data_directory_of_a_survivor() {
 
 #[test]
 fn image_without_auto_join_creates_no_empty_cluster_beside_its_backups() {
-    let mut site = Site::new(3, &["--election-timeout=500"]);
+    let mut site = Site::new(3, &["--election-timeout=500", NO_HEALTH_CHECK]);
     let entrypoint = programs::ours().unwrap().etcd.with_file_name("entrypoint");
     let file = site.path("runtime.yaml");
-    std::fs::write(&file, format!("backup-url: {}\n", site.path("store").display())).unwrap();
+    fs::write(&file, format!("backup-url: {}\n", site.path("store").display())).unwrap();
     let variables = [("ETCD_RUNTIME_CONFIG_FILE", file.to_str().unwrap())];
-    (0..2).for_each(|member| site.start_program(member, &entrypoint, &[], &variables));
+    // With an empty store, the first member does not wait for the others.
+    site.start_program(0, &entrypoint, &[], &variables);
+    site.wait_for_log(0, "now serving peer/client/metrics");
+    site.start_program(1, &entrypoint, &[], &variables);
     site.wait_until(0, "it accepts writes", || site.ctl(0, "put k v").is_ok());
     site.wait_until(0, "it has taken a backup", || site.ctl(0, "snapshot create").is_ok());
-    // These backups are those of its own cluster.
+    // These backups are those of its own cluster, whose members differ from its list by now.
+    site.ctl(0, "member add spare --learner --peer-urls=http://127.0.0.1:1").unwrap();
     site.start_program(2, &entrypoint, &[], &variables);
     site.wait_for_value(2, "v");
 
