@@ -262,7 +262,8 @@ fn read_launch(host: &Host, file: &Path) -> Result<Launch, Error> {
 }
 
 /// Returns `etcd.service`, and then the units such as `etcd-events.service` that run a member too. A template's instance counts if it is
-/// enabled, and so does another program that gets a member's URLs.
+/// enabled, and so does another program that gets a member's URLs. While `etcd.service` is disabled, any enabled unit may be the
+/// real member.
 fn member_units(host: &Host) -> Vec<PathBuf> {
     let mut by_name = BTreeMap::new();
     // Most systems lack some of these directories.
@@ -278,6 +279,7 @@ fn member_units(host: &Host) -> Vec<PathBuf> {
         }
     }
     let mut units = Vec::from_iter(by_name.remove(UNIT));
+    let is_main_disabled = units.iter().any(|main| !host.is_enabled(main));
     for (name, unit) in by_name {
         let runs_member = |launch: Launch| {
             let has_urls = |word: &String| {
@@ -285,7 +287,8 @@ fn member_units(host: &Host) -> Vec<PathBuf> {
                     .iter()
                     .any(|flag| word.contains(flag))
             };
-            let is_wrapped = host.is_enabled(&unit) && launch.other_command.iter().any(has_urls);
+            let is_wrapped = host.is_enabled(&unit)
+                && (is_main_disabled || launch.other_command.iter().any(has_urls));
             (launch.is_direct || is_wrapped) && !launch.is_proxy
         };
         // Such as Debian's etcd2.service. `systemctl link` keeps the name.

@@ -112,9 +112,13 @@ fn second_unit_counts_only_if_it_runs_a_member() {
         (&[("/opt/unit", second), (OTHER, "-> /opt/unit")], false),
         (&[("/etc/systemd/system/other.service", second)], false),
     ] {
-        let machine = Machine::new(&[&[(OWN, USED)], files].concat());
+        let machine = Machine::new(&[&[(OWN, USED), (ENABLED, "")], files].concat());
         assert_eq!(member_units(&machine.host).len(), 1 + usize::from(counts), "{files:?}");
     }
+
+    let script = "[Service]\nExecStart=/opt/start-member.sh";
+    let beside_disabled_unit = Machine::new(&[(OWN, USED), (OTHER, script), (OTHER_ENABLED, "")]);
+    assert_eq!(member_units(&beside_disabled_unit.host).len(), 2);
 }
 
 #[test]
