@@ -3,6 +3,8 @@
 //! Silent peers are enough here, because the old data is kept and the operator confirms the plan. They may have been restored too, or may
 //! come back. So the [first start](super::Starter) asks them again.
 
+use machine::Member;
+
 use super::{
     Address, BackupEnd, Data, REVISION_BUMP, Refusal, Step, addresses, cluster_of, share_url,
 };
@@ -101,7 +103,13 @@ pub fn former_peers(
 ) -> Vec<Address> {
     let mut all = Vec::new();
     if let Some(data) = data {
-        all.extend(addresses(&data.members));
+        // A restore without flags has given the member itself the default URL, which leads to this machine.
+        let is_itself = |member: &&Member| {
+            Some(member.id) == data.member_id && member.peer_urls == ["http://localhost:2380"]
+        };
+        let members =
+            Vec::from_iter(data.members.iter().filter(|member| !is_itself(member)).cloned());
+        all.extend(addresses(&members));
         all.extend(data.recovered.iter().flat_map(|record| record.former_peers.clone()));
     }
     all.extend_from_slice(initial_cluster);

@@ -269,3 +269,13 @@ fn start_files_of_0_5_are_read() {
     let denied = StartFiles::read(|_| Err(std::io::ErrorKind::PermissionDenied.into()));
     assert!(denied.unwrap_err().forbids_start());
 }
+
+#[test]
+fn member_is_not_its_own_former_peer_at_the_default_url() {
+    let peer_urls = vec!["http://localhost:2380".to_owned()];
+    let members = vec![Member { id: 7, name: "default".into(), peer_urls, ..Member::default() }];
+    for (member_id, count) in [(7, 0), (8, 1)] {
+        let data = Data { member_id: Some(member_id), members: members.clone(), ..Data::default() };
+        assert_eq!(former_peers(&address("a").1, Some(&data), &[], &[]).len(), count);
+    }
+}
