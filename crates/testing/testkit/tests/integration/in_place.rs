@@ -167,7 +167,7 @@ fn in_place_reset_follows_doctor_for_a_member_that_a_plain_restore_has_left_out(
     site.start(2, &[&backups]);
     site.wait_until(2, "doctor names the cause", || {
         let report = site.doctor(0);
-        report.contains("m2 was left out of the restore") && report.contains("etcdutl reset")
+        report.contains("was left out of the restore of m0") && report.contains("etcdutl reset")
     });
 
     // The backups of the restored cluster do not continue the timeline of the refused member.
