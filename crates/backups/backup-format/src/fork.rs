@@ -63,7 +63,7 @@ impl Catalog {
     }
 }
 
-/// What a data directory knows about the history of its cluster. The cluster ID would not do: a cluster that is bootstrapped again gets
+/// The history of a cluster, as far as one data directory knows it. The cluster ID would not do: a cluster that is bootstrapped again gets
 /// the same one.
 #[derive(Debug, Clone, Default)]
 pub struct OwnHistory {

@@ -18,7 +18,7 @@ const UPLOAD_MARGIN: Duration = Duration::from_secs(3);
 const WAIT_MAX: Duration = Duration::from_secs(35);
 const POLL: Duration = Duration::from_secs(1);
 
-/// What is known about the cluster that the command replaces. A store may also get the uploads of a clone, or of an unrelated cluster.
+/// The known facts about the cluster that the command replaces. A store may also get the uploads of a clone, or of an unrelated cluster.
 #[derive(Default)]
 pub(super) struct OldCluster {
     /// The record in the member's data. It is empty without data.

@@ -10,7 +10,7 @@ use crate::host::Host;
 use crate::systemd::split;
 use crate::{UNKNOWN, Variables};
 
-/// What systemd knows of a unit's name.
+/// The response of systemd about a unit's name.
 pub(crate) enum Answer {
     Loaded(Loaded),
     /// systemd does not run, or has no such unit.
