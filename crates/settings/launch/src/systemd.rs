@@ -53,8 +53,8 @@ pub(super) fn read_unit(
             name = id.trim_end_matches(".service").to_owned();
         }
         launch.variables = loaded.inherited;
-        launch.needs_reload = loaded.needs_reload;
-        if !loaded.needs_reload {
+        launch.needs_reload = loaded.needs_reload || has_new_drop_in(path, &loaded)?;
+        if !launch.needs_reload {
             loaded_drop_ins = Some(loaded.drop_ins);
         }
     }
@@ -142,6 +142,17 @@ fn ask_systemd(launch: &mut Launch, host: &Host, file: &Path) -> Option<Loaded> 
         Answer::NotLoaded => {}
     }
     None
+}
+
+/// Returns whether the unit has a drop-in that systemd has not loaded. systemd itself can miss the first one in a new directory.
+///
+/// Only the directories with the unit's full name count, because older versions of systemd never load the others.
+fn has_new_drop_in(unit: &Path, loaded: &Loaded) -> Result<bool, Error> {
+    let own_directory = format!("{}.d", unit.file_name().unwrap_or_default().display());
+    let is_own = |file: &Path| file.parent().is_some_and(|dir| dir.ends_with(&own_directory));
+    let is_loaded =
+        |file: &Path| loaded.drop_ins.iter().any(|known| known.file_name() == file.file_name());
+    Ok(drop_ins(unit)?.iter().any(|file| file.is_file() && is_own(file) && !is_loaded(file)))
 }
 
 /// Reads a value of `EnvironmentFile=`.

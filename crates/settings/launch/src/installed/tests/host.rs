@@ -158,6 +158,18 @@ fn changed_unit_needs_a_reload_even_if_a_drop_in_is_gone() {
 }
 
 #[test]
+fn new_drop_in_needs_a_reload_although_systemd_says_no() {
+    let (own, of_all) = (format!("{OWN}.d/disk.conf"), "/etc/systemd/system/service.d/disk.conf");
+    for (drop_in, loaded, needs_reload) in
+        [(&*own, "", true), (&own, &format!("ROOT{own}"), false), (of_all, "", false)]
+    {
+        let machine = Machine::new(&[(OWN, USED), (drop_in, "[Service]\nNice=1")])
+            .with_systemd(&format!("NeedDaemonReload=no\nDropInPaths={loaded}"));
+        assert_eq!(machine.find().unwrap().needs_reload, needs_reload, "{drop_in} {loaded}");
+    }
+}
+
+#[test]
 fn unit_is_not_exact_if_systemd_does_not_answer() {
     let machine = Machine::new(&[(OWN, USED), ("/run/systemd/system/file", "")]);
     assert!(!machine.find().unwrap().is_exact);
