@@ -53,7 +53,7 @@ pub(super) fn read_unit(
             name = id.trim_end_matches(".service").to_owned();
         }
         launch.variables = loaded.inherited;
-        launch.needs_reload = loaded.needs_reload || has_new_drop_in(path, &loaded)?;
+        launch.needs_reload = loaded.needs_reload || has_new_drop_in(path, &loaded.drop_ins)?;
         if !launch.needs_reload {
             loaded_drop_ins = Some(loaded.drop_ins);
         }
@@ -147,21 +147,19 @@ fn ask_systemd(launch: &mut Launch, host: &Host, file: &Path) -> Option<Loaded> 
 /// Returns whether the unit has a drop-in that systemd has not loaded. systemd itself can miss the first one in a new directory.
 ///
 /// Only the directories with the unit's full name count, because older versions of systemd never load the others.
-fn has_new_drop_in(unit: &Path, loaded: &Loaded) -> Result<bool, Error> {
+fn has_new_drop_in(unit: &Path, loaded: &[PathBuf]) -> Result<bool, Error> {
     let own_directory = format!("{}.d", unit.file_name().unwrap_or_default().display());
     let is_own = |file: &Path| file.parent().is_some_and(|dir| dir.ends_with(&own_directory));
-    let is_loaded =
-        |file: &Path| loaded.drop_ins.iter().any(|known| known.file_name() == file.file_name());
+    let is_loaded = |file: &Path| loaded.iter().any(|known| known.file_name() == file.file_name());
     Ok(drop_ins(unit)?.iter().any(|file| file.is_file() && is_own(file) && !is_loaded(file)))
 }
 
 /// Reads a value of `EnvironmentFile=`.
 fn read_environment_file(launch: &mut Launch, file: &str) -> Result<(), Error> {
     if file.contains(['*', '?', '[', UNKNOWN]) {
-        launch.notes.push((
-            Outcome::Unchecked,
-            "an EnvironmentFile= with a wildcard or a specifier".to_owned(),
-        ));
+        let reason =
+            format!("an EnvironmentFile= with a wildcard or an unknown specifier. {ADVICE}");
+        launch.give_up(Outcome::Unchecked, reason);
         return Ok(());
     }
     match read(launch, file.trim_start_matches('-').as_ref()) {

@@ -170,6 +170,13 @@ fn new_drop_in_needs_a_reload_although_systemd_says_no() {
 }
 
 #[test]
+fn unit_is_refused_if_a_wildcard_names_its_environment_files() {
+    let machine = Machine::new(&[(OWN, &format!("{USED}\nEnvironmentFile=-/etc/etcd.d/*.env"))]);
+    let refusal = machine.find().err().unwrap().to_string();
+    assert!(refusal.contains("wildcard") && refusal.contains("--settings"), "{refusal}");
+}
+
+#[test]
 fn unit_is_not_exact_if_systemd_does_not_answer() {
     let machine = Machine::new(&[(OWN, USED), ("/run/systemd/system/file", "")]);
     assert!(!machine.find().unwrap().is_exact);
