@@ -30,6 +30,9 @@ pub(crate) async fn publish(server: &Server) {
         })
     };
     let propose = || async {
+        // A leader sends a snapshot to a member that has never published, because its log may be that of an earlier cluster. An early
+        // publication would overtake that decision, and the member would continue its old log.
+        server.raft.catch_up_old_log().await?;
         loop {
             tokio::select! {
                 result = server.raft.propose(op.clone().into()) => return result.map(drop),

@@ -158,6 +158,18 @@ impl RaftNode {
         Ok(())
     }
 
+    /// Waits for a leader. A member that has a log then waits until it has applied everything that the leader has committed.
+    pub(crate) async fn catch_up_old_log(&self) -> Result<(), Refusal> {
+        if self.status.leader() == raft::NodeId::NONE {
+            let deadline = tokio::time::Instant::now() + self.config.request_timeout();
+            self.wait_for_leader(deadline).await?;
+        }
+        if self.status.commit() == raft::LogIndex(0) {
+            return Ok(());
+        }
+        self.linearizable().await
+    }
+
     /// Brings a request through the log and returns the state machine's answer.
     ///
     /// A request that can provably never be committed is proposed again until its time is up, so it cannot take effect twice. Without
