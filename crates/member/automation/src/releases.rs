@@ -20,10 +20,10 @@ pub fn is_supported(version: &str) -> Option<bool> {
     Some(release >= OLDEST)
 }
 
-/// Returns how many of these voters must run a release that is too old before another member refuses to start: a majority.
+/// Returns the size of a majority. A member refuses to start if at least that many voters run a release that is too old.
 ///
-/// Those voters have a quorum by themselves, so the refusal never stops a cluster. With three voters, the first upgraded member refuses.
-/// If only one of the three is too old, the other two start.
+/// The old voters then have a quorum without this member, so the cluster keeps running. For example, a member of a cluster of three refuses
+/// if both other members are too old. It starts if only one of them is.
 #[must_use]
 pub fn old_voters_to_refuse(voters: usize) -> usize {
     voters / 2 + 1

@@ -156,7 +156,7 @@ enum FirstRead {
     Done,
 }
 
-/// Who archives the log, as far as this member knows.
+/// The member that uploads the log to the backup store, as far as this member knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Archiver {
     /// This member runs without `--backup-log`.

@@ -30,8 +30,8 @@ pub(crate) async fn publish(server: &Server) {
         })
     };
     let propose = || async {
-        // A leader sends a snapshot to a member that has never published, because its log may be that of an earlier cluster. An early
-        // publication would overtake that decision, and the member would continue its old log.
+        // The log of a member that has never published may come from an earlier cluster, so the leader sends it a snapshot. If the member
+        // published before the leader had chosen, it would get entries instead, and continue its old log.
         server.raft.catch_up_old_log().await?;
         loop {
             tokio::select! {

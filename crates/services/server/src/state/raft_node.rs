@@ -158,12 +158,9 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Waits for a leader. A member that has a log then waits until it has applied everything that the leader has committed.
+    /// Waits for a leader, without a time limit. A member that has a log then waits until it has applied everything that the leader has committed.
     pub(crate) async fn catch_up_old_log(&self) -> Result<(), Refusal> {
-        if self.status.leader() == raft::NodeId::NONE {
-            let deadline = tokio::time::Instant::now() + self.config.request_timeout();
-            self.wait_for_leader(deadline).await?;
-        }
+        self.leader_after(raft::Term(0)).await?;
         if self.status.commit() == raft::LogIndex(0) {
             return Ok(());
         }
