@@ -60,15 +60,19 @@ pub fn ours() -> Result<Programs> {
         .map_err(|text| anyhow!(text))
 }
 
+/// Returns the folder into which cargo writes the binaries of this program's profile. A test binary is several levels below it. For a
+/// program that was copied elsewhere, returns its own folder.
+fn output_folder(exe: &Path) -> Option<&Path> {
+    // cargo locks that folder with this file.
+    exe.ancestors().find(|folder| folder.join(".cargo-lock").is_file()).or(exe.parent())
+}
+
 fn find_ours() -> Result<Programs> {
     if let Some(folder) = std::env::var_os("RETCD_BIN_DIR") {
         return Programs::in_folder("retcd", Path::new(&folder));
     }
     let exe = std::env::current_exe().context("find the running program")?;
-    let mut folder = exe.parent().context("the program has no folder")?;
-    if folder.ends_with("deps") {
-        folder = folder.parent().context("deps has no parent")?;
-    }
+    let folder = output_folder(&exe).context("the program has no folder")?;
     // Without cargo (for a copied `testkit`), the programs beside this one are used as they are.
     if let Some(cargo) = std::env::var_os("CARGO") {
         // A profile has the name of its output folder, except for `debug`.
@@ -232,4 +236,17 @@ fn run(command: &mut Command) -> Result<()> {
         bail!("{:?} failed: {}", command.get_program(), text.trim());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// CI sets `RETCD_BIN_DIR`, so no other test there depends on cargo's layout.
+    #[test]
+    fn test_binary_finds_the_folder_of_its_profile() {
+        let exe = std::env::current_exe().unwrap();
+        let folder = output_folder(&exe).unwrap();
+        assert!(folder.with_file_name("CACHEDIR.TAG").is_file(), "{}", folder.display());
+    }
 }
