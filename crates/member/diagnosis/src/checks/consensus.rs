@@ -9,6 +9,9 @@ use crate::facts::Facts;
 const ELECTIONS_MIN: u64 = 4;
 const ELECTION_WINDOW_SECONDS: f64 = 900.0;
 
+/// The advice for a member whose data directory says why it does not start. That message has the steps.
+const HINDERED: &str = "Follow the message in the evidence before you start it. To see its log";
+
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     for member in cluster.members.iter().filter(|member| member.facts.is_none()) {
         missing(cluster, member, out);
@@ -51,7 +54,12 @@ pub(super) fn local_without_peers(cluster: &Cluster, out: &mut Diagnosis) {
     };
     let mut member = Member::default();
     member.info.name.clone_from(&local.name);
-    let advice = "Start it, and check the other machines too. Keep its data, which may be the last copy. To see why it is down";
+    let advice = match local.hindrance {
+        Some(_) => HINDERED,
+        None => {
+            "Start it, and check the other machines too. Keep its data, which may be the last copy. To see why it is down"
+        }
+    };
     out.found(Problem {
         check: Check::MemberDown,
         severity: Warning,
@@ -114,7 +122,9 @@ fn with_hindrance(evidence: String, local: Option<&LocalMember>) -> String {
 fn fix_for_down(cluster: &Cluster, member: &Member) -> (&'static str, String) {
     let joins_by_itself = cluster.all_have("auto-join");
     if let Some(local) = cluster.as_local(member) {
-        let advice = if cluster.has_leader() && !joins_by_itself {
+        let advice = if local.hindrance.is_some() {
+            HINDERED
+        } else if cluster.has_leader() && !joins_by_itself {
             "Remove the cause, and start it. Only if its data is lost or damaged, stop it and run etcdutl reset first. To see why it is down"
         } else {
             "Remove the cause, and start it. To see why it is down"

@@ -46,6 +46,21 @@ fn member_that_only_its_peers_reach_is_unchecked_and_not_down() {
 }
 
 #[test]
+fn member_that_has_given_way_is_not_simply_to_be_started() {
+    let advice = |hindrance: Option<&str>| {
+        let local = LocalMember {
+            down_evidence: Some("connection refused".into()),
+            hindrance: hindrance.map(str::to_owned),
+            ..LocalMember::default()
+        };
+        let cluster = Cluster { local: Some(local), ..Cluster::default() };
+        diagnose_silence(&cluster, &[], &[]).findings.remove(0).advice
+    };
+    assert!(advice(None).starts_with("Start it"));
+    assert!(advice(Some("a separate cluster runs")).starts_with("Follow the message"));
+}
+
+#[test]
 fn http_listener_beside_certificates_is_reported() {
     assert_eq!(
         findings(|facts| facts.plaintext_flags.push("listen-peer-urls".into())),
