@@ -20,9 +20,13 @@ use crate::{Exit, Failure};
 pub(crate) fn health(invocation: &Invocation<'_>) -> Outcome {
     cmdline::refuse_surplus(&invocation.arguments, 0)?;
     run(invocation, async |globals| {
+        let listed = endpoints_of(invocation, &globals).await?;
+        // The member list comes from any one of the given endpoints. Another of them may be in a cluster that this list lacks.
+        let mut unlisted = globals.endpoints.clone();
+        unlisted.retain(|endpoint| globals.endpoints.len() > 1 && !listed.contains(endpoint));
         let mut checks = JoinSet::new();
-        for endpoint in endpoints_of(invocation, &globals).await? {
-            checks.spawn(check_health(globals.clone(), endpoint));
+        for endpoint in listed.iter().chain(&unlisted) {
+            checks.spawn(check_health(globals.clone(), endpoint.clone()));
         }
         let mut list = Vec::new();
         let mut clusters = BTreeMap::new();
@@ -30,7 +34,9 @@ pub(crate) fn health(invocation: &Invocation<'_>) -> Outcome {
             let (health, cluster_id) =
                 check.map_err(|error| Failure::error(format!("check an endpoint: {error}")))?;
             clusters.extend(cluster_id.map(|id| (id, health.endpoint.clone())));
-            list.push(health);
+            if listed.contains(&health.endpoint) {
+                list.push(health);
+            }
         }
         show(Answer::EndpointHealth(&list), globals.style)?;
         if invocation.flags.bool("cluster") && clusters.len() > 1 {
