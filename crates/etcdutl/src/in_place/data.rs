@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use automation::recovery::{self, BackupEnd, Source};
+use automation::recovery::{self, BackupEnd, Progress, Source};
 use backend::OwnFile;
 use backup_format::Chain;
 use bootstrap::quorum_loss::{self, RecoverOptions, Recovery, Survey};
@@ -133,11 +133,14 @@ impl Data {
         let contents = survey.contents();
         // A damaged record counts as missing: these commands are the way out of damage, and replace the file.
         let read = |file| contents.first().and_then(|content| read_own_file(&content.path, file));
+        let progress = read(OwnFile::AutoJoin).and_then(|json| serde_json::from_slice(&json).ok());
         let facts = recovery::Data {
             name: member.config().name.clone(),
             member_id: contents.first().and_then(|content| content.member_id),
             members: recovery.members.clone(),
             is_intact: contents.iter().all(|content| content.problems.is_empty()),
+            is_removed: progress == Some(Progress::REMOVED),
+            has_v2_content: recovery.has_v2_content,
             last_index: recovery.last_index,
             end: Source {
                 cluster_id: survey.cluster_id(),

@@ -126,6 +126,13 @@ impl Store {
             || auth.is_some_and(|directories| directories.values().any(has_children))
     }
 
+    /// Whether the history has a change of a key, a user or a role. [`Store::skip_indexes`] empties the history.
+    #[must_use]
+    pub fn has_client_events(&self) -> bool {
+        let mut nodes = self.hub.history.events.iter().filter_map(|event| event.node.as_ref());
+        nodes.any(|node| !path::is_at_or_below(&node.key, CLUSTER))
+    }
+
     /// Raises the index and forgets the history. After the next change, a watch from an earlier index fails.
     pub fn skip_indexes(&mut self, count: u64) {
         self.index = self.index.saturating_add(count);

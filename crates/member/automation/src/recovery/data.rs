@@ -26,6 +26,10 @@ pub struct Data {
     pub members: Vec<Member>,
     /// Whether all its files could be read.
     pub is_intact: bool,
+    /// Whether its cluster has told the member that it was removed.
+    pub is_removed: bool,
+    /// Whether it has data of the v2 API, which the revision does not count.
+    pub has_v2_content: bool,
     /// The index of its last entry.
     pub last_index: u64,
     /// The state after that entry.
@@ -161,8 +165,11 @@ impl Data {
     /// Returns whether a running cluster is the one of this data: it has the same ID, and lists this member as one that has run.
     ///
     /// The ID alone is not enough, because empty members that bootstrap again with their old settings get the old one. Their list lacks
-    /// this member, or the client URLs that it has published at its first start.
+    /// this member, or the client URLs that it has published at its first start. For a removed member, which no list has, the ID decides.
     pub(super) fn belongs_to(&self, cluster_id: u64, members: &[Member]) -> bool {
+        if self.is_removed {
+            return self.end.cluster_id == Some(cluster_id);
+        }
         let by_name = self.members.iter().find(|member| member.name == self.name);
         let Some(own) = self.own_member().or(by_name) else { return false };
         self.end.cluster_id.is_none_or(|id| id == cluster_id)

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ids::ClusterId;
 use machine::Member;
 
-use super::{Address, Data, Guard, REVISION_BUMP, Refusal, Step, addresses};
+use super::{Address, Data, Guard, REVISION_BUMP, Refusal, Source, Step, addresses};
 use crate::MemberStatus;
 use crate::origin::Conflict;
 
@@ -121,7 +121,7 @@ pub fn plan_reset(
     let others = addresses(&others);
 
     // An empty cluster is at revision 1.
-    let data = data.filter(|data| data.source().revision > 1);
+    let data = data.filter(|data| data.source().revision > 1 || data.has_v2_content);
     if let Some(data) = data.filter(|_| !options.skips_revision_check) {
         check_is_later(cluster, &others, data)?;
     }
@@ -198,7 +198,7 @@ fn check_is_later(cluster: &Working, others: &[Address], data: &Data) -> Result<
     Err(Refusal::NotLater { cluster: ClusterId(cluster.id), members, name: data.name.clone(), why })
 }
 
-/// Compares the data with the state that another cluster was made from.
+/// Looks for writes in the data that the running cluster lacks.
 fn find_later_writes(cluster: &Working, data: &Data) -> LaterWrites {
     if is_replaced_by_restore(cluster, data) {
         return LaterWrites::Possible(data.source().revision);
@@ -207,6 +207,15 @@ fn find_later_writes(cluster: &Working, data: &Data) -> LaterWrites {
         return LaterWrites::No;
     }
     let own = data.source();
+    match compare_with_source(cluster, own) {
+        // Revisions say nothing about the writes of the v2 API.
+        LaterWrites::No if data.has_v2_content => LaterWrites::Possible(own.revision),
+        found => found,
+    }
+}
+
+/// Compares the state `own` with the state that another cluster was made from, by their terms and revisions.
+fn compare_with_source(cluster: &Working, own: Source) -> LaterWrites {
     let record = cluster.statuses.iter().find_map(|status| status.recovered.as_deref());
     if let Some(has_more) = record.and_then(|record| own.has_writes_beyond(record.source)) {
         return if has_more { LaterWrites::Yes } else { LaterWrites::No };

@@ -58,6 +58,8 @@ pub struct Starter<'a> {
     pub cluster_id: u64,
     /// Its revision.
     pub revision: i64,
+    /// Whether its cluster has had a write through the v2 API, which does not raise the revision.
+    pub has_v2_writes: bool,
     /// Its advertised peer URLs.
     pub peer_urls: &'a [String],
     /// The members of its cluster.
@@ -124,7 +126,9 @@ impl Starter<'_> {
         // A member that has joined a recovered cluster has no record of its own.
         let record = self.recovered.or(own.first().map(|founder| founder.record));
         let record = record.filter(|record| record.is_open(self.members));
-        if record.is_some_and(|record| record.is_in_use(self.revision, self.members)) {
+        if let Some(record) = record
+            && (self.has_v2_writes || record.is_in_use(self.revision, self.members))
+        {
             return Ok(());
         }
         let rivals = others.iter().filter_map(|other| self.compare(record, other));

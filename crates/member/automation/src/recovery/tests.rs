@@ -47,6 +47,7 @@ fn start(names: &str, recovered: Option<&Recovered>, peers: &[Peer]) -> Option<(
     let starter = Starter {
         cluster_id: 5,
         revision: recovered.map_or(9, |record| record.first_revision),
+        has_v2_writes: false,
         peer_urls: &address("a").1,
         members: &members(names),
         initial_cluster: &[],
@@ -228,6 +229,7 @@ fn starter_asks_former_and_configured_peers_until_its_cluster_is_whole() {
         let starter = Starter {
             cluster_id: 5,
             revision: 9,
+            has_v2_writes: false,
             peer_urls: &address("a").1,
             members: &members(names),
             initial_cluster: &addresses(&members(configured)),

@@ -66,7 +66,9 @@ async fn find(server: &Server) -> Result<(), Rival> {
         return Ok(());
     };
     let recovered = server.jobs.borrow().recovered.clone();
+    let v2 = server.storage.v2.as_ref();
     let starter = Starter {
+        has_v2_writes: v2.is_some_and(|v2| v2.lock().store.has_client_events()),
         cluster_id: server.local.cluster_id.0,
         revision: server.storage.store.current_revision(),
         peer_urls: &own.peer_urls,

@@ -451,6 +451,12 @@ fn in_place_recovery_serves_beside_old_members_that_have_started_first() {
     site.wait_for_value(0, "new");
     let error = site.ctl(1, "endpoint health --cluster").unwrap_err();
     assert!(error.contains("the members are in different clusters"), "{error}");
+    // The recovered member lists only itself, and the list comes from either endpoint.
+    let both = format!("--endpoints={} endpoint health --cluster", site.client_url(1));
+    for _ in 0..8 {
+        let error = site.ctl(0, &both).unwrap_err();
+        assert!(error.contains("the members are in different clusters"), "{error}");
+    }
 
     (1..3).for_each(|member| site.kill(member));
     for member in 1..3 {
@@ -460,6 +466,31 @@ fn in_place_recovery_serves_beside_old_members_that_have_started_first() {
         site.wait_for_voters(0, member + 1);
     }
     site.wait_until(0, "the record has ended", || record(&site, 0).former_peers.is_empty());
+}
+
+#[test]
+fn in_place_recovery_with_only_v2_writes_gives_way_to_no_sibling() {
+    let mut site = Site::running(3, &["--enable-v2"]);
+    let put_v2 = |site: &Site, member| {
+        site.wait_for_log(member, "ready to serve client requests");
+        let address = site.client_url(member).replace("http://", "");
+        site.wait_until(member, "it accepts a write", || {
+            crate::http::send(&address, "PUT /v2/keys/k?value=v", "", "").0 < 300
+        });
+    };
+    (0..3).for_each(|member| put_v2(&site, member));
+    (0..3).for_each(|member| site.kill(member));
+    (0..3).for_each(|member| drop(succeeds(&site, member, RECOVER, "from the data")));
+    site.start(0, &[]);
+    put_v2(&site, 0);
+    site.kill(0);
+    site.start(1, &[]);
+    put_v2(&site, 1);
+    site.start(0, &[]);
+    site.wait_for_log(0, "ready to serve client requests");
+    // The v2 writes from before the recovery are not this member's own.
+    site.start(2, &[]);
+    site.wait_for_log(2, "only one cluster may serve");
 }
 
 /// Each of them is connected to a majority, but none serves yet.

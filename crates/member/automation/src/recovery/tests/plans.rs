@@ -33,8 +33,7 @@ fn data(names: &str) -> Data {
         is_intact: true,
         last_index: 600,
         end: source(2, 490, 500),
-        recovered: None,
-        origin: origin::Record::default(),
+        ..Data::default()
     }
 }
 
@@ -152,6 +151,28 @@ fn reset_needs_a_cluster_that_is_later_than_the_data() {
     let cluster = || working(OTHER, REVISION_BUMP + 500);
     assert!(!is_refused(&Data { recovered: recovered.clone(), ..at(REVISION_BUMP) }, cluster()));
     assert!(is_refused(&Data { recovered, ..at(REVISION_BUMP + 1) }, cluster()));
+}
+
+#[test]
+fn reset_of_a_removed_member_needs_only_its_clusters_id_and_revision() {
+    let without_it = |id, revision| Working { members: started("bc"), ..working(id, revision) };
+    let removed = Data { is_removed: true, ..data("abc") };
+    assert_eq!(reset(&removed, &without_it(OWN, 490)).unwrap().later_writes, LaterWrites::No);
+    assert!(reset(&removed, &without_it(OWN, 489)).is_err());
+    assert!(reset(&removed, &without_it(OTHER, 9000)).is_err());
+    assert!(reset(&data("abc"), &without_it(OWN, 490)).is_err());
+}
+
+#[test]
+fn reset_does_not_take_v2_data_at_the_first_revision_for_an_empty_member() {
+    let data = Data { has_v2_content: true, end: source(2, 1, 1), ..data("abc") };
+    let later_writes = |cluster| reset(&data, &cluster).ok().map(|plan| plan.later_writes);
+    assert_eq!(later_writes(working(OTHER, 1)), None);
+    assert_eq!(later_writes(working(OWN, 1)), Some(LaterWrites::No));
+    let record = Recovered { source: data.end, ..record("") };
+    let status = MemberStatus { recovered: Some(Box::new(record)), ..MemberStatus::default() };
+    let recovered = Working { statuses: vec![status], ..working(OTHER, REVISION_BUMP + 1) };
+    assert_eq!(later_writes(recovered), Some(LaterWrites::Possible(1)));
 }
 
 #[test]

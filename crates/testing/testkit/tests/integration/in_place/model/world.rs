@@ -184,7 +184,7 @@ impl Disk {
             last_index: self.history.log.len() as u64,
             end: self.history.source(),
             recovered: self.recovered.clone(),
-            origin: automation::origin::Record::default(),
+            ..Data::default()
         }
     }
 }
@@ -398,6 +398,7 @@ impl World {
             let starter = Starter {
                 cluster_id: disk.history.cluster,
                 revision: disk.history.source().revision,
+                has_v2_writes: false,
                 peer_urls: &address(machine).1,
                 members: &disk.members(),
                 initial_cluster: &addresses(self.machines[machine].loaded.listed),
