@@ -210,7 +210,7 @@ fn find_later_writes(cluster: &Working, data: &Data) -> LaterWrites {
     match compare_with_source(cluster, own) {
         // Revisions say nothing about the writes of the v2 API.
         LaterWrites::No if data.has_v2_content => LaterWrites::Possible(own.revision),
-        found => found,
+        found @ (LaterWrites::No | LaterWrites::Possible(_) | LaterWrites::Yes) => found,
     }
 }
 
