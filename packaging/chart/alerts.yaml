@@ -19,6 +19,17 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader, and accepts no writes. Run etcdctl doctor."
           runbook: /usr/share/retcd/docs/outage.md
+      # A share of the time, because a link that loses large packets makes the state come and go.
+      - alert: RetcdMemberStuck
+        expr: sum without (cause) (avg_over_time(retcd_member_stuck{job!="", cause!="stalled-disk"}[2m])) > 0.5
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} is stuck, and sends its clients to other members.
+            {{ range query (printf "retcd_member_stuck_link{job=%q, instance=%q}" $labels.job $labels.instance) }}Check its link to
+            {{ .Labels.peer }}. {{ end }}Run etcdctl doctor.
+          runbook: /usr/share/retcd/docs/reference/stuck-members.md
       # Without a quota, its metric is not positive.
       - alert: RetcdQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes{job!=""} / (etcd_server_quota_backend_bytes{job!=""} > 0) > 0.8

@@ -14,6 +14,10 @@ tests:
       - { series: 'etcd_server_quota_backend_bytes{job="good", instance="unlimited"}', values: 0+0x180 }
       - { series: 'etcd_mvcc_db_total_size_in_bytes{job="bad", instance="m1"}', values: 850+0x180 }
       - { series: 'etcd_server_quota_backend_bytes{job="bad", instance="m1"}', values: 1000+0x180 }
+      - { series: 'retcd_member_stuck{job="good", instance="m1", cause="cut-off"}', values: 0+0x180 }
+      - { series: 'retcd_member_stuck{job="good", instance="m1", cause="stalled-disk"}', values: 1+0x180 }
+      - { series: 'retcd_member_stuck{job="bad", instance="m1", cause="cut-off"}', values: 1+0x180 }
+      - { series: 'retcd_member_stuck_link{job="bad", instance="m1", peer="m2"}', values: 1+0x180 }
       - { series: 'retcd_disk_stalled{job="good", instance="m1"}', values: 0+0x180 }
       - { series: 'retcd_disk_stalled{job="bad", instance="m1"}', values: 1+0x180 }
       - { series: 'retcd_disk_space_short{job="good", instance="m1"}', values: 0+0x180 }
@@ -57,12 +61,21 @@ tests:
       - { series: 'retcd_tls_expiry_timestamp_seconds{job="bad", instance="m1", flag="cert-file"}', values: 12000+0x180 }
       - { series: 'retcd_tls_file_unusable{job="good", instance="m1", flag="cert-file"}', values: 0+0x180 }
       - { series: 'retcd_tls_file_unusable{job="bad", instance="m1", flag="cert-file"}', values: 1+0x180 }
+    alert_rule_test:
+      - alertname: RetcdMemberStuck
+        eval_time: 3h
+        exp_alerts:
+          - exp_labels: { job: bad, instance: m1, severity: critical }
+            exp_annotations:
+              summary: m1 is stuck, and sends its clients to other members. Check its link to m2. Run etcdctl doctor.
+              runbook: /usr/share/retcd/docs/reference/stuck-members.md
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 3h
         exp_samples:
           - { labels: '{alertname="RetcdMemberDown", job="kv-etcd"}', value: 1 }
           - { labels: '{alertname="RetcdNoLeader", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdMemberStuck", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdQuotaNearlyFull", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDiskStalled", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDiskSpaceShort", job="bad"}', value: 1 }

@@ -429,7 +429,7 @@ impl Client {
                     Ok(response) => return Ok(response),
                     Err(error) => error,
                 };
-                // Load balancers replace connections routinely, so that is no reason for a warning.
+                // Load balancers replace connections routinely, and a stuck member hands back many calls. Neither needs a warning.
                 if !retry::is_unprocessed(&error) {
                     unreported.push((attempt, connection, error.clone()));
                 }

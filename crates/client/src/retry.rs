@@ -2,11 +2,12 @@
 //!
 //! Upstream: client/v3/retry.go and retry_interceptor.go (3.5). A read is retried whenever the server is unavailable.
 //! A write is retried only if no server can have processed it, since it could take effect twice otherwise: it was never sent,
-//! or the server said so with GOAWAY or REFUSED_STREAM.
+//! or the server said so with GOAWAY or REFUSED_STREAM, or a stuck member has handed it back.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use rpc::errors::NOT_SENT;
 use tonic::Code;
 
 use crate::error::Error;
@@ -63,13 +64,13 @@ pub fn may_retry(error: &Error, policy: Policy, endpoints: usize) -> bool {
         // The first two are gRPC's texts for a request that was never sent.
         Policy::NonRepeatable => matches!(
             error.message().as_str(),
-            "there is no address available" | "there is no connection available" | UNPROCESSED
+            "there is no address available" | NOT_SENT | UNPROCESSED
         ),
     }
 }
 
 pub(crate) fn is_unprocessed(error: &Error) -> bool {
-    matches!(error, Error::Rpc { code: Code::Unavailable, message } if message == UNPROCESSED)
+    matches!(error, Error::Rpc { code: Code::Unavailable, message } if message == UNPROCESSED || message == NOT_SENT)
 }
 
 /// Returns the pause before attempt number `attempt` (from 1). There is one only after a quorum of the endpoints has

@@ -287,6 +287,10 @@ impl Multiplexer {
             let last = response.events.last().and_then(|event| event.kv.as_ref());
             let next = last.map_or(revision(&response), |kv| kv.mod_revision).saturating_add(1);
             watch.request.start_revision = watch.request.start_revision.max(next);
+            // A member also sends one before it ends the stream, only so that the watch can resume.
+            if last.is_none() && !watch.request.progress_notify && !watch.expects_progress {
+                return;
+            }
         }
         if !watch.queue.push(response, &self.usage) {
             watch.queue.send(Item::Paused);

@@ -13,11 +13,11 @@ use raft::{Entry, EntryId, EntryKind, SplitMix64, Term};
 /// Most requests that are tracked. One that the network has lost stays until the next term, or until newer ones displace it.
 const PENDING_MAX: usize = 65_536;
 
-/// The fenced proposals that are not committed yet.
+/// The forwarded proposals that are not committed yet.
 #[derive(Debug)]
 pub(crate) struct Forwarded {
-    /// The term of each, by request id.
-    pending: BTreeMap<u64, Term>,
+    /// The term of each, by request id. A plain proposal has none, and is never proven lost.
+    pending: BTreeMap<u64, Option<Term>>,
     last_committed: EntryId,
     last_sequence: u64,
 }
@@ -33,14 +33,18 @@ impl Forwarded {
         self.last_sequence
     }
 
-    /// Adds a request that was fenced with `term`.
-    pub(crate) fn push(&mut self, data: &[u8], term: Term) {
+    /// Adds a request, with the term that it was fenced with.
+    pub(crate) fn push(&mut self, data: &[u8], term: Option<Term>) {
         if self.pending.len() >= PENDING_MAX {
             self.pending.pop_first();
         }
         if let Some(id) = request_id(data) {
             self.pending.insert(id, term);
         }
+    }
+
+    pub(crate) fn contains(&self, request_id: u64) -> bool {
+        self.pending.contains_key(&request_id)
     }
 
     /// Takes the next committed entry. Calls `lost` with the id of each request that it rules out.
@@ -57,7 +61,9 @@ impl Forwarded {
             self.pending.remove(&id);
         }
         if entry.term > before.term {
-            for (id, _) in self.pending.extract_if(.., |_, term| *term < entry.term) {
+            for (id, _) in
+                self.pending.extract_if(.., |_, term| term.is_some_and(|term| term < entry.term))
+            {
                 lost(id);
             }
         }
@@ -68,7 +74,7 @@ impl Forwarded {
     pub(crate) fn not_sent(&mut self, entry: &Entry, term: Term) -> Option<u64> {
         let id = request_id_of(entry)?;
         let is_fenced = term != Term::ZERO;
-        if is_fenced && self.pending.get(&id) != Some(&term) {
+        if is_fenced && self.pending.get(&id) != Some(&Some(term)) {
             return None;
         }
         self.pending.remove(&id);
@@ -125,7 +131,7 @@ mod tests {
     fn forwarded() -> Forwarded {
         let mut forwarded = Forwarded::new(7, entry(2, 4, 0).id());
         for (id, term) in [(1, 2), (2, 2), (3, 3)] {
-            forwarded.push(&entry(0, 0, id).data, Term(term));
+            forwarded.push(&entry(0, 0, id).data, Some(Term(term)));
         }
         forwarded
     }
@@ -145,6 +151,16 @@ mod tests {
     }
 
     #[test]
+    fn plain_request_is_pending_until_it_is_committed_in_any_term() {
+        let mut forwarded = Forwarded::new(7, entry(2, 4, 0).id());
+        forwarded.push(&entry(0, 0, 1).data, None);
+        assert_eq!(lost_after(&mut forwarded, &entry(3, 5, 9)), [0; 0]);
+        assert!(forwarded.contains(1));
+        assert_eq!(lost_after(&mut forwarded, &entry(3, 6, 1)), [0; 0]);
+        assert!(!forwarded.contains(1));
+    }
+
+    #[test]
     fn request_that_a_snapshot_may_contain_is_not_lost() {
         assert_eq!(lost_after(&mut forwarded(), &entry(3, 6, 9)), [0; 0]);
     }
@@ -154,7 +170,7 @@ mod tests {
         let mut forwarded = forwarded();
         assert_eq!(forwarded.not_sent(&entry(0, 0, 1), Term(2)), Some(1));
         assert_eq!(lost_after(&mut forwarded, &entry(3, 5, 9)), [2]);
-        forwarded.push(&entry(0, 0, 2).data, Term(3));
+        forwarded.push(&entry(0, 0, 2).data, Some(Term(3)));
         assert_eq!(forwarded.not_sent(&entry(0, 0, 2), Term(2)), None);
         assert_eq!(forwarded.not_sent(&entry(0, 0, 8), Term::ZERO), Some(8), "a plain proposal");
     }

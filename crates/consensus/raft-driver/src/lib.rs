@@ -465,6 +465,18 @@ impl Replica {
         self.core.is_leader().then(|| self.core.term())
     }
 
+    /// Returns whether this member has forwarded that request to a leader, and has not seen it committed or lost.
+    #[must_use]
+    pub fn is_forwarded(&self, request_id: u64) -> bool {
+        self.forwarded.contains(request_id)
+    }
+
+    /// Returns the raft core, to read its state.
+    #[must_use]
+    pub fn core(&self) -> &Core<MemoryStorage> {
+        &self.core
+    }
+
     /// Returns the index of the last entry in the log, even if it is not durable yet.
     #[must_use]
     pub fn last_index(&self) -> LogIndex {
@@ -583,13 +595,13 @@ impl Replica {
     fn propose(&mut self, proposal: Proposal, effects: &mut Vec<Effect>) {
         if self.core.leader_fences() {
             match self.core.propose_fenced(proposal.data.clone(), self.forwarded.next_sequence()) {
-                Ok(()) => self.forwarded.push(&proposal.data, self.core.term()),
+                Ok(()) => self.forwarded.push(&proposal.data, Some(self.core.term())),
                 Err(_) => effects.push(Effect::Dropped { request_id: proposal.request_id }),
             }
             return;
         }
         let was_leader = self.core.is_leader();
-        if self.core.propose(proposal.data).is_err() {
+        if self.core.propose(proposal.data.clone()).is_err() {
             effects.push(Effect::Dropped { request_id: proposal.request_id });
             return;
         }
@@ -597,6 +609,8 @@ impl Replica {
         if was_leader {
             let id = EntryId { term: self.core.term(), index: self.core.last_index() };
             self.proposed.push(id, proposal.request_id, proposal.request);
+        } else {
+            self.forwarded.push(&proposal.data, None);
         }
     }
 

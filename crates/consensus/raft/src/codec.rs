@@ -81,7 +81,8 @@ pub fn message_to_proto(message: &Message) -> pb::Message {
             proto.snapshot = snapshot_to_proto(snapshot);
             pb::MessageType::MsgSnap
         }
-        Body::Heartbeat { commit, context, fences } => {
+        Body::Heartbeat { commit, context, fences, leader_commit } => {
+            proto.index = leader_commit.0;
             proto.reject_hint = if *fences { FENCES } else { 0 };
             proto.commit = commit.0;
             proto.context = some_unless_empty(context);
@@ -152,6 +153,7 @@ pub fn message_from_proto(proto: pb::Message) -> Result<Message, CodecError> {
         }
         pb::MessageType::MsgHeartbeat => Body::Heartbeat {
             fences: proto.reject_hint == FENCES,
+            leader_commit: index,
             commit: LogIndex(proto.commit),
             context: proto.context.unwrap_or_default(),
         },

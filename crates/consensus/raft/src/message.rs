@@ -73,6 +73,9 @@ pub enum Body {
         context: Bytes,
         /// Whether the leader takes [fenced](Message::is_fenced) proposals.
         fences: bool,
+        /// The leader's own commit index, from which a follower learns that its appends do not arrive. Raft never acts on it.
+        /// etcd sends zero, and ignores the field.
+        leader_commit: LogIndex,
     },
     /// The response to [`Body::Heartbeat`].
     HeartbeatResponse {

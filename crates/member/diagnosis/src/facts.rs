@@ -67,6 +67,8 @@ pub struct Facts {
     pub is_unconfirmed: bool,
     /// The operation that waits for a stalled disk.
     pub stalled: Option<String>,
+    /// Why it sends its clients to other members.
+    pub stuck: Option<Stuck>,
     /// Durations of WAL syncs.
     pub wal_fsync: Option<Latency>,
     /// Durations of database commits.
@@ -125,6 +127,16 @@ pub struct Facts {
     /// Whether it has refused to tell the caller its facts, so that these come from its metrics and status. A fact that is absent then
     /// says nothing about the member.
     pub is_restricted: bool,
+}
+
+/// The state of a member that cannot keep up with its cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stuck {
+    /// The `cause` of `retcd_member_stuck`.
+    pub cause: String,
+    /// The names of the peers whose links are the cause.
+    pub peers: Vec<String>,
 }
 
 /// A caller at the peer port that is not in the member list, as it describes itself.
@@ -285,6 +297,8 @@ pub struct Link {
     pub error: Option<String>,
     /// How far the other member's clock is ahead; negative if it is behind.
     pub clock_ahead_seconds: Option<f64>,
+    /// Whether small requests reach the other member, and large ones do not.
+    pub loses_large_packets: bool,
     /// Why the two refuse each other, if a restore is the reason.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_conflict: Option<RestoreConflict>,

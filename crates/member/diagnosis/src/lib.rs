@@ -25,7 +25,7 @@ pub use command::Connection;
 pub use facts::{
     Backups, Build, Certificate, DATA_DIR, Descriptors, Elections, Facts, Latency, Link,
     MemberInfo, PeerFacts, QUOTA_SETTING, RestoreConflict, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS,
-    SavedBackup, UnknownPeer, Volume,
+    SavedBackup, Stuck, UnknownPeer, Volume,
 };
 pub use settings::{Setting, Settings};
 pub use usage::{

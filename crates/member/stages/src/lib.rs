@@ -22,7 +22,8 @@
 //!
 //! Beside the stages: [`read_index`] groups linearizable reads into rounds, with one request to raft each, [`watch`] decides
 //! when watchers get their events, [`compaction`] and [`defrag`] divide their work into steps, [`pace`] has the pauses between the steps
-//! of all background work, and [`stall`] decides when a disk counts as stalled.
+//! of all background work, and [`stall`] decides when a disk counts as stalled. [`standing`] decides when a member holds its clients'
+//! calls, and when it hands them back.
 //!
 //! [`WalReader`] reads old entries for followers, if [`catch_up`] prefers them to a snapshot.
 //! [`heal`] replaces a damaged WAL, and [`space`] has the budget of disk space.
@@ -57,6 +58,7 @@ pub mod schedule;
 mod snapshot_file;
 pub mod space;
 pub mod stall;
+pub mod standing;
 #[cfg(test)]
 mod testing;
 mod ticks;

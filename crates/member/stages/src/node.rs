@@ -44,6 +44,7 @@ use crate::admission::{Admission, LARGE_BYTES, proposal_bytes};
 use crate::apply::{self, ApplyStage, Order, Output};
 use crate::log::{LogWork, LogWriter};
 use crate::stall::{Handover, Stage};
+use crate::standing::{Facts, Monitor, Standing};
 use crate::ticks::Ticker;
 use crate::{Authority, Environment, Volumes};
 
@@ -52,6 +53,9 @@ const LEADER_WAIT_TIMEOUTS: u32 = 5;
 
 /// A follower that lacks more committed entries than this has been away, even if it has not noticed. etcd would send it a snapshot.
 const MISSED_ENTRIES_MAX: u64 = 5000;
+
+/// Begins the context of a read index request that only shows whether the leader hears this member.
+const PROBE: &[u8] = b"in touch?";
 
 /// Input of the node loop. `W` is a caller who waits for the end of a commit or a defragmentation.
 #[derive(Debug)]
@@ -70,6 +74,8 @@ pub enum Input<W> {
     ApplyEnded,
     /// This stage has stalled, or none is stalled any more. See [`crate::stall`].
     Stalled(Option<Stage>),
+    /// The round-trip time to the most distant peer, in heartbeat intervals.
+    RoundTrip(u64),
     /// Finish the work that is there, and end.
     Stop,
 }
@@ -97,6 +103,8 @@ pub enum Effect<W> {
     },
     /// The status of raft has changed.
     Status(Status),
+    /// The member's standing has changed.
+    Standing(Standing),
     /// This replaces the leader's earlier authority over leases.
     Authority(Authority),
     /// For the log writer, once it does not run inline.
@@ -155,6 +163,9 @@ pub struct NodeLoop<W> {
     /// Ticks since raft last took proposals.
     leaderless_ticks: u32,
     handover: Handover,
+    monitor: Monitor,
+    /// The last [`Effect::Standing`].
+    standing: Standing,
     admission: Admission,
     limits: raft_driver::Limits,
     /// Whether large proposals have to wait.
@@ -204,6 +215,8 @@ impl<W> NodeLoop<W> {
             was_paused: false,
             leaderless_ticks: 0,
             handover: Handover::new(election_ticks),
+            monitor: Monitor::new(election_ticks),
+            standing: Standing::default(),
             admission: Admission::default(),
             limits: raft_driver::Limits::DEFAULT,
             is_backlogged: false,
@@ -238,6 +251,9 @@ impl<W> NodeLoop<W> {
 
     /// Takes an input. What follows comes out of [`NodeLoop::step`].
     pub fn take(&mut self, input: Input<W>) {
+        if let Input::Replica(input) = &input {
+            self.tell_monitor(input);
+        }
         if let Input::Replica(raft_driver::Input::Received(message)) = &input {
             self.tell_apply_stage(message);
         }
@@ -252,9 +268,12 @@ impl<W> NodeLoop<W> {
             },
             Input::Stalled(stalled) => {
                 self.handover.set_stalled(stalled);
+                self.monitor.set_stalled(stalled.is_some());
+                self.publish_standing();
                 self.replica
                     .handle(raft_driver::Input::DiskStalled(stalled.is_some()), &mut self.wanted);
             }
+            Input::RoundTrip(ticks) => self.monitor.set_round_trip(ticks),
             Input::Apply(request) => self.order(Order::Request(request)),
             Input::SnapshotSaved(record) => {
                 self.recorded_snapshot = LogIndex(record.index);
@@ -263,6 +282,21 @@ impl<W> NodeLoop<W> {
             }
             Input::ApplyEnded => self.has_ended = true,
             Input::Stop => self.order(Order::Stop),
+        }
+    }
+
+    /// Tells the monitor of this member's requests, and of the leader's messages.
+    fn tell_monitor(&mut self, input: &raft_driver::Input) {
+        if let raft_driver::Input::Propose(proposal) = input {
+            self.monitor.proposed(proposal.request_id);
+        } else if let raft_driver::Input::ReadIndex { .. } = input {
+            self.monitor.asked();
+        } else if let raft_driver::Input::Received(message) = input
+            && message.term >= self.status.term
+            && let Body::Append { commit, .. } | Body::Heartbeat { leader_commit: commit, .. } =
+                message.body
+        {
+            self.monitor.heard_leader(commit);
         }
     }
 
@@ -378,6 +412,7 @@ impl<W> NodeLoop<W> {
             self.replica.handle(raft_driver::Input::Tick, &mut self.wanted);
         }
         self.hold_segments();
+        self.tick_monitor(ticks.count, now);
         self.leaderless_ticks = if self.replica.takes_proposals() {
             0
         } else {
@@ -391,6 +426,40 @@ impl<W> NodeLoop<W> {
         }
         if let Some(stalled) = self.handover.tick(ticks.count) {
             self.yield_leadership(stalled, env);
+        }
+    }
+
+    fn tick_monitor(&mut self, ticks: u32, now: Duration) {
+        let core = self.replica.core();
+        let facts = Facts {
+            is_sole_voter: core.is_sole_voter(),
+            is_quarantined: core.is_quarantined(),
+            is_writing: self.writes_under_way > 0,
+            commit: core.commit(),
+            applied: core.applied_index(),
+        };
+        if self.monitor.tick(ticks, facts, |request_id| self.replica.is_forwarded(request_id)) {
+            self.probe_leader(now);
+        }
+        self.publish_standing();
+    }
+
+    /// Requests a read index, to learn whether the leader hears this follower. A leader does so on each tick anyway.
+    fn probe_leader(&mut self, now: Duration) {
+        if self.status.role != Role::Follower || self.status.leader == NodeId::NONE {
+            return;
+        }
+        // etcd before 3.7 ignores a request while one with the same context waits, whichever member has sent it.
+        let (id, nanos) = (self.replica.core().id().0, now.as_nanos());
+        let context = [PROBE, &id.to_be_bytes(), &nanos.to_be_bytes()].concat().into();
+        self.monitor.asked();
+        self.replica.handle(raft_driver::Input::ReadIndex { context }, &mut self.wanted);
+    }
+
+    fn publish_standing(&mut self) {
+        let standing = self.monitor.standing();
+        if mem::replace(&mut self.standing, standing) != standing {
+            self.effects.push(Effect::Standing(standing));
         }
     }
 
@@ -412,6 +481,14 @@ impl<W> NodeLoop<W> {
 
     fn change_status(&mut self, status: Status, now: impl Fn() -> Duration) {
         let before = mem::replace(&mut self.status, status);
+        if before.leader != status.leader {
+            self.monitor.leader_changed(status.leader != NodeId::NONE);
+            // Before the status: a stream that is admitted under the new leader must not end for the lack of one.
+            self.publish_standing();
+            if self.standing.is_cut_off {
+                self.probe_leader(now());
+            }
+        }
         self.effects.push(Effect::Status(status));
         if status.leader == NodeId::NONE {
             self.connected_term = Term::ZERO;
@@ -512,7 +589,12 @@ impl<W> NodeLoop<W> {
                 self.start_threads();
             }
             raft_driver::Effect::ReadReady { index, context } => {
+                self.monitor.confirmed(index);
+                if self.standing.is_cut_off {
+                    self.publish_standing();
+                }
                 match Authority::from_context(&context) {
+                    None if context.starts_with(PROBE) => {}
                     None => self.effects.push(Effect::ReadReady { index, context }),
                     Some(_) if self.status.reads_locally => {}
                     Some(authority) => {

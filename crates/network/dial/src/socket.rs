@@ -17,6 +17,16 @@ pub fn set_up<'s>(socket: impl Into<SockRef<'s>>) {
     let _ = socket.set_tcp_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&keepalive));
 }
 
+/// Closes the connection when the other side has acknowledged no data for this long.
+///
+/// Writes alone do not notice a dead connection. They succeed until the socket's buffer is full, which takes minutes with small messages.
+pub fn limit_unacknowledged<'s>(
+    socket: impl Into<SockRef<'s>>,
+    limit: Duration,
+) -> std::io::Result<()> {
+    socket.into().set_tcp_user_timeout(Some(limit))
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};

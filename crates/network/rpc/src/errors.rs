@@ -12,6 +12,10 @@ use std::fmt;
 
 use tonic::{Code, Status};
 
+/// gRPC's text for a request that was never sent. With `Unavailable`, it makes etcd's client send the request again, even a write.
+/// A stuck member hands a call back with it.
+pub const NOT_SENT: &str = "there is no connection available";
+
 /// Minor version whose codes [`From<Error> for Status`](Status) uses: the one that a new cluster emulates.
 pub const DEFAULT_MINOR: u32 = 5;
 

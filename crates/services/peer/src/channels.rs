@@ -168,6 +168,10 @@ impl Channels {
         self.status.losses()
     }
 
+    pub(crate) fn round_trip(&self) -> std::time::Duration {
+        self.prober.round_trip()
+    }
+
     /// Returns the prober's measurements.
     #[cfg(test)]
     pub(crate) fn health(&self) -> Health {

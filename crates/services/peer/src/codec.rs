@@ -174,7 +174,12 @@ fn put_sized(proto: &impl prost::Message, out: &mut BytesMut) {
 }
 
 fn link_heartbeat() -> Message {
-    let body = Body::Heartbeat { commit: LogIndex::ZERO, context: Bytes::new(), fences: false };
+    let body = Body::Heartbeat {
+        commit: LogIndex::ZERO,
+        context: Bytes::new(),
+        fences: false,
+        leader_commit: LogIndex::ZERO,
+    };
     Message { to: NodeId::NONE, from: NodeId::NONE, term: Term::ZERO, body }
 }
 

@@ -547,6 +547,12 @@ impl Transport {
         self.read().peers.get(&id)?.active_since()
     }
 
+    /// Returns the smoothed round-trip time to the most distant peer.
+    #[must_use]
+    pub fn round_trip(&self) -> std::time::Duration {
+        self.read().peers.values().map(|peer| peer.round_trip()).max().unwrap_or_default()
+    }
+
     /// Returns whether the peer has said that it limits its memory and raises no alarm while it replays entries.
     #[must_use]
     pub fn replays_safely(&self, id: u64) -> bool {

@@ -5,8 +5,8 @@
 //!  every 5 or 30 s  Health ──► warnings
 //! ```
 //!
-//! A clock that differs from the leader's makes leases and logs misleading, and the operator has to correct it. Probes affect
-//! neither a member's behaviour nor whether a peer counts as reachable.
+//! A clock that differs from the leader's makes leases and logs misleading, and the operator has to correct it. The round-trip time
+//! says how long a member waits for its leader's responses. Probes do not affect whether a peer counts as reachable.
 //!
 //! Upstream: server/etcdserver/api/rafthttp/probing_status.go (3.5.30). Differs: etcd sends two probes, over its stream
 //! connections and over its snapshot connections, which it configures differently. Here both kinds come from the same dialler,
@@ -146,6 +146,11 @@ impl Prober {
     ) -> Self {
         let peer = ids::MemberId(peer);
         Self { peer, urls, status, shared, health: Mutex::default() }
+    }
+
+    /// Returns the smoothed round-trip time; zero before the first response.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.health.lock().round_trip
     }
 
     /// Returns the results so far.

@@ -285,9 +285,15 @@ async fn connection(
         };
     };
     ticket.protect();
-    let socket = serving.into_parts().io.into_inner();
+    let mut socket = serving.into_parts().io.into_inner();
     if socket.is_blocked() {
         return tell_ended(Err("the client does not read its responses"));
+    }
+    // A firewall may begin to drop the packets of this connection. Its messages then go by POST.
+    if let Some(tcp) = socket.get_mut().socket().tcp()
+        && let Err(error) = dial::socket::limit_unacknowledged(tcp, limits.write)
+    {
+        tracing::warn!(%error, "failed to set the timeout of a peer's stream");
     }
     // The moved task is aborted if this task ends.
     let mut moved = JoinSet::new();

@@ -433,6 +433,7 @@ impl Solo {
                     Effect::Send(_)
                     | Effect::ReadReady { .. }
                     | Effect::Authority(_)
+                    | Effect::Standing(_)
                     | Effect::Fetch(_)
                     | Effect::Dropped { .. }
                     | Effect::Log(_)

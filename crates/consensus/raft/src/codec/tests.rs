@@ -261,7 +261,8 @@ fn any_body() -> impl Strategy<Value = Body> {
         (any::<u64>(), any_bytes()).prop_map(|(commit, context)| Body::Heartbeat {
             commit: LogIndex(commit),
             context,
-            fences: commit % 2 == 0
+            fences: commit % 2 == 0,
+            leader_commit: LogIndex(commit / 3)
         }),
         any_bytes().prop_map(|context| Body::HeartbeatResponse { context }),
         Just(Body::TransferLeader),

@@ -94,7 +94,8 @@ impl<S: Storage> Core<S> {
         let commit = progress.match_index.min(self.log.committed);
         progress.sent_commit(commit);
         let fences = self.config.compat == CompatMode::Hardened;
-        self.send(to, Body::Heartbeat { commit, context, fences });
+        let leader_commit = if fences { self.log.committed } else { LogIndex::ZERO };
+        self.send(to, Body::Heartbeat { commit, context, fences, leader_commit });
     }
 
     /// Sends one append, or a snapshot in its place, unless the follower is paused. Returns whether anything was sent.

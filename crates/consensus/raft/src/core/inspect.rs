@@ -81,6 +81,11 @@ impl<S: Storage> Core<S> {
         &self.tracker.config
     }
 
+    /// Returns whether this member is [quarantined](Core::quarantine).
+    pub fn is_quarantined(&self) -> bool {
+        self.quarantine.is_some()
+    }
+
     /// Returns whether this member is the only voter. It is not enough that the group has a single voter: this
     /// member may be a leader that was removed, and may not know yet that the remaining voter has elected itself.
     pub fn is_sole_voter(&self) -> bool {

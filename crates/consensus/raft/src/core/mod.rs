@@ -294,7 +294,7 @@ impl<S: Storage> Core<S> {
                 }
                 Ok(())
             }
-            Body::Heartbeat { commit, context, fences } => {
+            Body::Heartbeat { commit, context, fences, leader_commit: _ } => {
                 if self.follow(term, from) {
                     if fences {
                         self.fenced_term = term;

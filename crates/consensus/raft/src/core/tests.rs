@@ -295,7 +295,12 @@ fn follower_responds_to_an_empty_append_unless_it_raises_the_commit_index() {
 }
 
 fn heartbeat() -> Body {
-    Body::Heartbeat { commit: LogIndex(6), context: Bytes::new(), fences: false }
+    Body::Heartbeat {
+        commit: LogIndex(6),
+        context: Bytes::new(),
+        fences: false,
+        leader_commit: LogIndex::ZERO,
+    }
 }
 
 fn change(core: &mut Core<MemoryStorage>, kind: ConfChangeKind, id: u64) {
@@ -424,7 +429,12 @@ fn follower_forwards_a_leadership_transfer_only_if_it_knows_a_leader() {
     core.transfer_leader(NodeId(3));
     assert_eq!(core.ready().messages, []);
 
-    let body = Body::Heartbeat { commit: LogIndex(6), context: Default::default(), fences: false };
+    let body = Body::Heartbeat {
+        commit: LogIndex(6),
+        context: Default::default(),
+        fences: false,
+        leader_commit: LogIndex::ZERO,
+    };
     core.step(Message { from: NodeId(2), to: NodeId(1), term: Term(1), body }).unwrap();
     core.transfer_leader(NodeId(3));
     let sent = core.ready().messages.pop().unwrap();

@@ -107,7 +107,8 @@ fn any_body() -> impl Strategy<Value = Body> {
         (any_index(), any_bytes()).prop_map(|(commit, context)| Body::Heartbeat {
             commit,
             context,
-            fences: true
+            fences: true,
+            leader_commit: LogIndex::ZERO
         }),
         any_bytes().prop_map(|context| Body::HeartbeatResponse { context }),
         Just(Body::TransferLeader),

@@ -3,7 +3,7 @@
 use super::Severity::{Critical, Warning};
 use super::network::{is_down, views};
 use super::{Check, Cluster, Diagnosis, LocalMember, Member, Problem, labels, span};
-use crate::facts::Facts;
+use crate::facts::{Facts, Stuck};
 
 /// This many elections within [`ELECTION_WINDOW_SECONDS`] are too many. A rolling restart of three members causes up to three.
 const ELECTIONS_MIN: u64 = 4;
@@ -17,6 +17,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
         missing(cluster, member, out);
     }
     quorum(cluster, out);
+    stuck(cluster, out);
     lag(cluster, out);
     elections(cluster, out);
 }
@@ -210,6 +211,38 @@ fn quorum(cluster: &Cluster, out: &mut Diagnosis) {
     }
 }
 
+/// Reports the members that send their clients away. A lost quorum and a stalled disk have findings of their own.
+fn stuck(cluster: &Cluster, out: &mut Diagnosis) {
+    if !cluster.has_leader() {
+        return;
+    }
+    for (member, facts) in cluster.known().filter(|(_, facts)| facts.stalled.is_none()) {
+        let Some(Stuck { cause, peers }) = &facts.stuck else { continue };
+        let repair_link = "Repair the link: check firewalls, routes and the MTU, in both directions. The member then catches up by itself. Then check again";
+        let (what, advice) = match cause.as_str() {
+            "cut-off" => ("it cannot reach a leader with a quorum", repair_link),
+            "slow-link" => ("the leader's entries do not reach it in time", repair_link),
+            _ => (
+                "it applies entries too slowly",
+                "Check its disk and its CPU. The member catches up by itself. Then check again",
+            ),
+        };
+        let links = match peers.as_slice() {
+            [] => String::new(),
+            peers => format!("; the cause is its link to {}", peers.join(" and ")),
+        };
+        out.found(Problem {
+            check: Check::StuckMember,
+            severity: Critical,
+            member: Some(member),
+            summary: format!("{} is stuck, and sends its clients to other members", member.label()),
+            evidence: format!("{what}{links}"),
+            advice,
+            command: cluster.recheck(),
+        });
+    }
+}
+
 fn lag(cluster: &Cluster, out: &mut Diagnosis) {
     let committed = cluster
         .known()
@@ -218,11 +251,13 @@ fn lag(cluster: &Cluster, out: &mut Diagnosis) {
     let lags = |facts: &Facts| {
         facts.applied_index < cluster.committed_before
             && !facts.is_withdrawn()
+            && (facts.stuck.is_none() || facts.stalled.is_some())
             && !super::damage::has(facts, "quarantine")
     };
     for (member, facts) in cluster.known().filter(|(_, facts)| lags(facts)) {
         let behind = committed - facts.applied_index;
-        let advice = "Check its disk, links and load. If it does not catch up, replace it with etcdctl member replace. To follow it";
+        let advice =
+            "Check its disk, links and load. It catches up by itself when they work. To follow it";
         out.found(Problem {
             check: Check::LaggingMember,
             severity: Warning,

@@ -221,6 +221,7 @@ impl Cluster {
 pub enum Check {
     SplitCluster,
     NoQuorum,
+    StuckMember,
     MemberDown,
     NoSpareMember,
     DiskSpace,
@@ -257,6 +258,7 @@ impl Check {
         match self {
             Self::SplitCluster => "split-cluster",
             Self::NoQuorum => "no-quorum",
+            Self::StuckMember => "stuck-member",
             Self::MemberDown => "member-down",
             Self::NoSpareMember => "no-spare-member",
             Self::DiskSpace => "disk-space",
@@ -294,6 +296,7 @@ impl Check {
             Self::MemberDown | Self::NoSpareMember | Self::BrokenLink | Self::ClientPort => {
                 "tasks/member-down.md"
             }
+            Self::StuckMember => "reference/stuck-members.md",
             Self::DiskSpace => "tasks/full-disk.md",
             Self::Quota => "tasks/full-quota.md",
             Self::Damage => "tasks/damaged-member.md",

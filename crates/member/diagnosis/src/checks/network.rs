@@ -80,11 +80,10 @@ fn links(cluster: &Cluster, out: &mut Diagnosis) {
         }
     }
     if let Some((member, evidence)) = blame(&broken) {
-        let summary = member.map_or("a member cannot connect to another".to_owned(), |member| {
+        let summary = member.map_or("a link between two members is broken".to_owned(), |member| {
             format!("the links of {} are broken", member.label())
         });
-        let advice =
-            "Check firewalls, routes and peer certificates, in both directions. Then check again";
+        let advice = "Check firewalls, routes, the MTU and peer certificates, in both directions. Then check again";
         out.found(Problem {
             check: Check::BrokenLink,
             severity: Warning,
@@ -132,6 +131,13 @@ fn links(cluster: &Cluster, out: &mut Diagnosis) {
 /// Raft works if one side can dial the other, but keep-alives and snapshots need the connections of both.
 fn break_evidence(a: &Member, b: &Member) -> Option<String> {
     let dial_error = |(from, to): (&Member, &Member)| {
+        if view(from, to)?.loses_large_packets {
+            return Some(format!(
+                "large packets from {} to {} are lost, and small ones arrive, as with a wrong MTU",
+                from.label(),
+                to.label()
+            ));
+        }
         let error = view(from, to).filter(|link| link.rtt_seconds.is_none())?.error.as_ref()?;
         Some(format!("{} cannot connect to {} ({error})", from.label(), to.label()))
     };

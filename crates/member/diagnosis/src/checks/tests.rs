@@ -69,6 +69,24 @@ fn http_listener_beside_certificates_is_reported() {
 }
 
 #[test]
+fn stuck_member_is_critical_and_is_never_to_be_replaced() {
+    let mut cluster = Cluster { committed_before: 9, ..healthy() };
+    for member in &mut cluster.members[1..] {
+        member.facts.as_mut().unwrap().applied_index = 9;
+    }
+    let stuck = crate::Stuck { cause: "slow-link".into(), peers: vec!["b".into()] };
+    cluster.members[0].facts.as_mut().unwrap().stuck = Some(stuck);
+    cluster.members[1].facts.as_mut().unwrap().links[0].loses_large_packets = true;
+    let [stuck, link] = &diagnose(&cluster).findings[..] else {
+        panic!("{:?}", diagnose(&cluster))
+    };
+    assert_eq!((stuck.check, stuck.severity), (Check::StuckMember, Severity::Critical));
+    assert!(stuck.evidence.ends_with("its link to b"), "{stuck:?}");
+    assert!(link.evidence.starts_with("large packets from b to a are lost"), "{link:?}");
+    assert!(!format!("{stuck:?}{link:?}").contains("replace"));
+}
+
+#[test]
 fn lower_revision_is_a_difference_only_after_the_same_entries() {
     for (applied, revision, expected) in
         [(9, 5, None), (9, 4, Some("damage")), (8, 4, Some("lagging-member"))]

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use http::{HeaderMap, Method};
 use raft::{Rejection, VoteRequest};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 
 use super::*;
 
@@ -23,7 +25,15 @@ fn every_kind(from: u64, to: u64) -> Vec<Message> {
         ),
         (3, Body::Vote(vote)),
         (3, Body::VoteResponse { reject: true }),
-        (3, Body::Heartbeat { commit: LogIndex(5), context: context.clone(), fences: false }),
+        (
+            3,
+            Body::Heartbeat {
+                commit: LogIndex(5),
+                context: context.clone(),
+                fences: false,
+                leader_commit: LogIndex::ZERO,
+            },
+        ),
         (3, Body::HeartbeatResponse { context: context.clone() }),
         (3, Body::TransferLeader),
         (3, Body::TimeoutNow),
@@ -184,10 +194,10 @@ async fn peer_stream_without_messages_sends_heartbeats() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_connection_that_is_silent_is_closed() {
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncReadExt as _;
     // A client that never sends a request.
     let member = Member::start(1).await;
-    let mut caller = tokio::net::TcpStream::connect(member.address).await.unwrap();
+    let mut caller = TcpStream::connect(member.address).await.unwrap();
     let idle = async {
         let mut read = Vec::new();
         let _ = timeout(PATIENCE, caller.read_to_end(&mut read)).await.expect("it is closed");
@@ -228,6 +238,33 @@ async fn peer_connection_that_is_silent_is_closed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stream_whose_packets_are_dropped_is_closed() {
+    /// The BPF instruction `ret #0`, which drops every packet, as a firewall would.
+    const DROP: socket2::SockFilter = socket2::SockFilter::new(0x06, 0, 0, 0);
+
+    let limits =
+        serve::Limits { write: Duration::from_secs(1), ..serve::Limits::new(Timeouts::DEFAULT) };
+    let address = testenv::reserve_address().unwrap();
+    let member = Member::start_within(1, address, CLUSTER, limits, None, None).await;
+    member.transport.add_peer(2, &[format!("http://{}", testenv::reserve_address().unwrap())]);
+    let mut streams = Vec::new();
+    for kind in ["message", "msgapp"] {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        let request = format!(
+            "GET /raft/stream/{kind}/2 HTTP/1.1\r\nHost: a\r\nX-Server-From: 2\r\nX-Server-Version: 3.5.30\r\n\
+             X-Raft-To: 1\r\nX-Etcd-Cluster-Id: {CLUSTER:x}\r\n\r\n"
+        );
+        stream.write_all(request.as_bytes()).await.unwrap();
+        streams.push(stream);
+    }
+    until("streams", || member.is_read_by(2)).await;
+
+    socket2::SockRef::from(&streams[0]).attach_filter(&[DROP]).unwrap();
+    member.transport.send(vec![heartbeat(1, 2, 1)]);
+    until("closed", || !member.is_read_by(2)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_that_was_down_is_reconnected() {
     let mut members = connected([1, 2]).await;
     let second = members.pop().unwrap();
@@ -264,7 +301,6 @@ async fn peer_that_cannot_be_dialled_is_active_when_it_posts() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn peer_becomes_inactive_when_another_server_responds_at_its_address() {
-    use tokio::io::AsyncWriteExt as _;
     let (first, second) = (Member::start(1).await, Member::start(2).await);
     let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
     first.transport.add_peer(2, &[format!("http://{}", other.local_addr().unwrap())]);

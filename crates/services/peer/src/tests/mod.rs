@@ -264,8 +264,12 @@ fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
 }
 
 fn heartbeat(from: u64, to: u64, commit: u64) -> Message {
-    let body =
-        Body::Heartbeat { commit: LogIndex(commit), context: bytes::Bytes::new(), fences: false };
+    let body = Body::Heartbeat {
+        commit: LogIndex(commit),
+        context: bytes::Bytes::new(),
+        fences: false,
+        leader_commit: LogIndex::ZERO,
+    };
     message(from, to, 2, body)
 }
 

@@ -28,6 +28,9 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// Longest wait for the confirmation of a stream's first watch.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Longest wait for a client to take its queued responses, before its stream ends.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The session's handle of the task that owns the stream to the cluster. Dropping it closes that stream.
 pub(super) struct Direct {
     commands: mpsc::Sender<Command>,
@@ -95,6 +98,11 @@ impl Relay {
                 continue;
             }
             let is_denied = error.code() == Code::PermissionDenied;
+            if !is_denied {
+                // The status would overtake the queued responses, and the member's last ones tell the client where to resume.
+                let emptied = self.queue.reserve_many(self.queue.max_capacity());
+                let _ = tokio::time::timeout(FLUSH_TIMEOUT, emptied).await;
+            }
             // Fails if the stream is already ending for another reason.
             let _ =
                 end.try_send(if is_denied { status_of(&error) } else { resume_with_new_token() });

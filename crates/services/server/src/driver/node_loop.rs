@@ -176,6 +176,7 @@ impl NodeDriver {
                 self.waiters.finish_dropped(request_id, Outcome::Dropped);
             }
             Effect::Status(status) => self.share_status(&status),
+            Effect::Standing(standing) => self.env.health.standing.set(standing),
             Effect::Authority(authority) => self.env.raft_status.set_authority(authority),
             Effect::Fetch(fetch) => self.wal_reader.send_all([fetch]),
             Effect::Log(work) => {

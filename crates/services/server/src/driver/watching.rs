@@ -73,6 +73,8 @@ pub(crate) enum Mail {
         permit: Option<OwnedSemaphorePermit>,
     },
     Query(Query),
+    /// See [`Watching::send_resume_points`]. The sender reports that the messages are queued.
+    ResumePoints(Leaving, oneshot::Sender<()>),
     /// Another thread could not read history.
     Failure(StorageError),
 }
@@ -80,6 +82,15 @@ pub(crate) enum Mail {
 /// Names a stream in the mailbox. Unlike a [`StreamId`], the stream knows it before the hub has opened it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct StreamKey(u64);
+
+/// The streams whose clients will have to resume their watches.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Leaving {
+    /// This stream, which ends after the messages.
+    One(StreamKey),
+    /// All streams. They go on until their connections close.
+    All,
+}
 
 /// A change of one stream. [`Request::Open`] is the first, and [`Request::Close`] the last.
 #[derive(Debug)]
@@ -233,6 +244,14 @@ impl Watching {
         self.inbox.send_all([Mail::Work(work)]);
     }
 
+    /// Tells the watchers of these streams [where to resume](mvcc::watch::Hub::send_resume_points). Returns false if the stage has not
+    /// queued the messages within an election timeout: it may be waiting for a stalled disk.
+    pub(crate) async fn send_resume_points(&self, leaving: Leaving) -> bool {
+        let (sender, queued) = oneshot::channel();
+        self.inbox.send_all([Mail::ResumePoints(leaving, sender)]);
+        matches!(tokio::time::timeout(self.server.config.election, queued).await, Ok(Ok(())))
+    }
+
     /// Returns statistics of the hub, and the number of messages that wait for their streams.
     pub(crate) fn stats(&self) -> (Stats, usize) {
         (*self.stats.lock(), self.pending_messages.load(Ordering::Relaxed))
@@ -270,7 +289,7 @@ impl Watching {
         let (mut batch, mut work, mut requests) = (VecDeque::new(), Vec::new(), Vec::new());
         let mut deadline = None;
         while inbox.take(&mut batch, deadline) != Wait::Closed {
-            let (mut bytes, mut queries) = (0, Vec::new());
+            let (mut bytes, mut queries, mut leavings) = (0, Vec::new(), Vec::new());
             for mail in batch.drain(..) {
                 match mail {
                     Mail::Work(next) => {
@@ -283,6 +302,7 @@ impl Watching {
                         requests.push((stream, request, permit))
                     }
                     Mail::Query(query) => queries.push(query),
+                    Mail::ResumePoints(leaving, queued) => leavings.push((leaving, queued)),
                     Mail::Failure(error) => return Err(error),
                 }
             }
@@ -298,8 +318,15 @@ impl Watching {
             for Query(read) in queries {
                 read(&state);
             }
+            for (leaving, _) in &leavings {
+                self.queue_resume_points(&mut state, *leaving);
+            }
             deadline = state.stage.deadline(self.epoch.elapsed()).map(|due| self.epoch + due);
             self.release(state);
+            for (_, queued) in leavings {
+                // Fails if the caller no longer waits.
+                let _ = queued.send(());
+            }
             self.mailbox_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         Ok(())
@@ -335,6 +362,25 @@ impl Watching {
                 stage.close_stream(id());
                 streams.remove(&stream);
                 self.streams.remove();
+            }
+        }
+    }
+
+    fn queue_resume_points(&self, state: &mut State, leaving: Leaving) {
+        let State { stage, streams, .. } = state;
+        // A member that is not in touch may have missed a compaction.
+        let compacted = match self.server.health.standing.is_in_touch() {
+            true => self.server.storage.store.compact_revision(),
+            false => i64::MAX,
+        };
+        match leaving {
+            Leaving::All => {
+                streams.values().for_each(|(id, _)| stage.hub.send_resume_points(*id, compacted));
+            }
+            Leaving::One(key) => {
+                let Some((id, _)) = streams.get(&key) else { return };
+                stage.hub.send_resume_points(*id, compacted);
+                stage.hub.end_stream(*id);
             }
         }
     }

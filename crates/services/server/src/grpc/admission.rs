@@ -3,7 +3,7 @@
 //! The first check that fails gives the error, so their order is part of etcd's API:
 //!
 //! ```text
-//!  memory ─► (decoding) ─► quarantine ─► learner ─► client version ─► leader ─► rate limit ─► quota ─► validation ─► permission
+//!  memory ─► (decoding) ─► quarantine ─► learner ─► client version ─► leader ─► hold ─► rate limit ─► quota ─► validation ─► permission
 //! ```
 //!
 //! This member may lag behind a change of users or roles. So a call that changes the cluster then passes [`catch_up`].
@@ -23,9 +23,9 @@ use tonic::Status;
 use super::call::Call;
 use super::keys::KeyUse;
 use super::messages::Request;
-use super::methods::{CatchUp, Learner, Memory, Permission};
+use super::methods::{CatchUp, Kind, Learner, Memory, Permission};
 use super::receive::{self, LARGE_BYTES};
-use super::status;
+use super::{hand_back, status, stream_end};
 use crate::access::{Credentials, Identity};
 use crate::observe::log_format;
 use crate::observe::metrics::calls::CLIENT_API_VERSION;
@@ -68,17 +68,21 @@ pub(super) async fn reserve_memory(
     Box::pin(receive::reserve(pool, message.len() + shape.elements * ELEMENT_BYTES)).await.map(Some)
 }
 
-/// Makes all checks that follow decoding.
-pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Status> {
+/// Makes all checks that follow decoding, and returns the request if it passes.
+pub(super) async fn check<R: Request>(call: &Call, mut request: R) -> Result<R, Status> {
     let (server, method) = (call.server(), call.method());
     check_member(call, request.is_serializable(), &|| request.is_read_only())?;
     check_leader(call).await?;
+    if !server.health.standing.is_in_touch() {
+        // Boxed, so that other requests do not pay for the size of this future.
+        request = Box::pin(hand_back::hold(call, request)).await?;
+    }
     if method.is_limited
         && server.rate_limits.is_on()
         && call.is_external()
         && !request.is_health_check(server)
     {
-        check_rate(call, request).await?;
+        check_rate(call, &request).await?;
     }
     if method.checks_quota {
         check_quota(server, request.cost_bytes())?;
@@ -95,7 +99,7 @@ pub(super) async fn check(call: &Call, request: &impl Request) -> Result<(), Sta
         // Boxed, so that other requests do not pay for the size of this future.
         Box::pin(catch_up(call)).await?;
     }
-    Ok(())
+    Ok(request)
 }
 
 /// Waits until this member has every change of users and roles that was complete when the call arrived, and checks its permission again.
@@ -213,9 +217,31 @@ async fn check_leader(call: &Call) -> Result<(), Status> {
     if call.requires_leader()
         && !server.raft.status.has_leader_after_election(server.config.election).await
     {
-        return Err(Error::NoLeader.into());
+        // Boxed, so that other requests do not pay for the size of this future.
+        return Box::pin(check_without_leader(call)).await;
     }
     Ok(())
+}
+
+/// Refuses a call that requires a leader, when there is none.
+///
+/// A stuck member ends its streams before etcd would. Their clients may come back to it on their way to another member, and `no leader`
+/// would end their watches. So they are sent on, until the time at which etcd would have ended their streams.
+async fn check_without_leader(call: &Call) -> Result<(), Status> {
+    let (server, method) = (call.server(), call.method());
+    let standing = &server.health.standing;
+    let are_streams_moving = standing.cause().is_some() && !standing.get().has_lost_leader;
+    if are_streams_moving && hand_back::client_moves_on(call) {
+        if method.kind == Kind::BidiStream {
+            tokio::time::sleep(server.config.heartbeat).await;
+            return Err(stream_end::stuck_status());
+        }
+        // etcd's client logs in for each stream, with the stream's headers. The hold hands that login back.
+        if method.name() == "Authenticate" {
+            return Ok(());
+        }
+    }
+    Err(Error::NoLeader.into())
 }
 
 /// Refuses a request for which the database has no room, and raises the NOSPACE alarm. An alarm that is active already is not

@@ -33,10 +33,10 @@ use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Status, Streaming};
 
 use super::deadline::{Deadline, deadline_error};
-use super::leader_guard::{self, LeaderGuard};
 use super::messages::{Request, Response};
 use super::methods::{Kind, Method};
 use super::services::Services;
+use super::stream_end::{self, Guard};
 use super::{admission, receive, response};
 use crate::access::{ConnectionInfo, Credentials};
 use crate::observe::audit::{Class, Fields};
@@ -170,6 +170,10 @@ pub(super) async fn serve(
             );
         }
         Some(Err(status)) => {
+            if status.message() == rpc::errors::NOT_SENT {
+                // It was held on purpose, so it is not logged as a slow request.
+                call.timer = None;
+            }
             call.end_handler(Outcome::Failed(&status));
             status
         }
@@ -270,7 +274,7 @@ impl Call {
             self.txn = Some(txn.clone());
         }
         self.timer = is_unary.then(|| Timer::start(encoded));
-        self.admit(&request).await?;
+        let request = self.admit(request).await?;
         if is_unary {
             self.step_span = request.step_span(&mut self.credentials.span);
         }
@@ -283,15 +287,21 @@ impl Call {
         body: CallBody,
     ) -> Result<Streaming<R>, Status> {
         let requests = receive::stream(self.server(), self.metadata.as_ref(), body).await?;
-        self.admit(&()).await?;
+        self.admit(()).await?;
+        // etcd's client logs in for each stream. A stuck member would wait in vain for that login, and then call the token invalid.
+        let authenticated = tokio::select! {
+            biased;
+            authenticated = self.server().access.authenticate(&self.credentials) => authenticated,
+            end = stream_end::stuck(self) => return Err(end),
+        };
         // An invalid token stays, so that each request that needs a user is refused in its own way.
-        if let Ok(Some(user)) = self.server().access.authenticate(&self.credentials).await {
+        if let Ok(Some(user)) = authenticated {
             self.credentials.replace_token(user);
         }
         Ok(requests)
     }
 
-    async fn admit(&mut self, request: &impl Request) -> Result<(), Status> {
+    async fn admit<R: Request>(&mut self, request: R) -> Result<R, Status> {
         self.key_range = request.key_range().map(|(key, end)| (key.clone(), end.clone()));
         if self.server().access.is_enabled() {
             self.credentials = self.lasting_credentials();
@@ -299,9 +309,9 @@ impl Call {
         if request.is_read_only() {
             self.class = Class::Read;
         }
-        admission::check(self, request).await?;
+        let request = admission::check(self, request).await?;
         self.is_admitted = true;
-        Ok(())
+        Ok(request)
     }
 
     /// Encodes the response of a unary call.
@@ -446,9 +456,9 @@ impl Call {
             .is_some_and(|value| value.as_bytes() == b"true")
     }
 
-    /// Starts to watch the leader, if the client requires one.
-    pub(super) fn leader_guard(&self) -> Option<LeaderGuard> {
-        self.requires_leader().then(|| LeaderGuard::start(self.server()))
+    /// Whether the request may change something.
+    pub(super) fn is_write(&self) -> bool {
+        self.class == Class::Write
     }
 
     /// Returns the body for a stream of responses. If the client requires a leader, it ends with the status `end` when there has
@@ -458,7 +468,7 @@ impl Call {
         responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
         end: Status,
     ) -> Body {
-        response::of_stream(leader_guard::end_without_leader(self.leader_guard(), responses, end))
+        response::of_stream(Guard::new(stream_end::leader_lost(self, end)).over(responses))
     }
 }
 

@@ -23,6 +23,7 @@ use tonic::body::Body;
 use super::call::Call;
 use super::candidate;
 use super::local_client::{self, Caller};
+use super::stream_end::{self, Guard};
 use super::watch::LOGIN_ENDED;
 
 /// Capacity of the queue of proclamations for an observing client. Further ones stay in the watch.
@@ -91,7 +92,8 @@ pub(super) async fn observe(call: &Call, request: LeaderRequest) -> Result<Body,
             }
         }
     });
-    Ok(call.stream_while_led(ReceiverStream::new(receiver), Error::NoLeader.into()))
+    let responses = Guard::new(stream_end::stuck(call)).over(ReceiverStream::new(receiver));
+    Ok(call.stream_while_led(responses, Error::NoLeader.into()))
 }
 
 pub(super) async fn resign(call: &Call, request: ResignRequest) -> Result<ResignResponse, Status> {

@@ -13,16 +13,19 @@ use tonic::Status;
 use super::call::Call;
 use super::messages::{RangeResult, TxnResult};
 use super::quick_reads::QuickRead;
-use super::{large_deletions, status, txn_for_etcd, txn_ranges};
+use super::{hand_back, large_deletions, status, txn_for_etcd, txn_ranges};
 use crate::observe::slow::RangeStats;
 use crate::state::{Proposal, Refusal, Server};
 
-pub(super) async fn range(call: &mut Call, request: RangeRequest) -> Result<RangeResult, Status> {
+pub(super) async fn range(
+    call: &mut Call,
+    mut request: RangeRequest,
+) -> Result<RangeResult, Status> {
     if let Some(timer) = call.timer() {
         timer.begin_read();
     }
     if !request.serializable {
-        call.server().raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+        request = hand_back::linearizable(call, request).await?;
         if let Some(timer) = call.timer() {
             timer.read_index_applied();
         }
@@ -73,6 +76,9 @@ pub(super) async fn delete_range(
 
 pub(super) async fn txn(call: &mut Call, mut request: TxnRequest) -> Result<TxnResult, Status> {
     if is_read_only(&request) {
+        if !is_serializable(&request) {
+            request = hand_back::linearizable(call, request).await?;
+        }
         return read_only_txn(call, &request).await;
     }
     txn_for_etcd::prepare(call.server(), &mut request).await?;
@@ -92,10 +98,7 @@ pub(super) async fn txn(call: &mut Call, mut request: TxnRequest) -> Result<TxnR
 
 /// Serves a read-only transaction from one state of the store.
 async fn read_only_txn(call: &mut Call, request: &TxnRequest) -> Result<TxnResult, Status> {
-    if !is_serializable(request) {
-        call.server().raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
-    }
-    // The wait above is not part of the read's time, as in etcd.
+    // The wait for the read index is not part of the read's time, as in etcd.
     if let Some(timer) = call.timer() {
         timer.begin_read();
     }

@@ -5,9 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use lease::LeaseId;
 use proto::etcdserverpb::{
@@ -16,13 +14,13 @@ use proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use rpc::errors::Error;
-use tokio_stream::{Stream, StreamExt as _};
+use tokio_stream::StreamExt as _;
 use tonic::body::Body;
 use tonic::{Status, Streaming};
 
 use super::call::Call;
 use super::pipelined::Pipelined;
-use super::stall_guard::StallGuard;
+use super::stream_end::{self, Guard};
 use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
 use crate::observe::traces;
@@ -53,14 +51,15 @@ pub(super) fn lease_keep_alive(call: &Call, requests: Streaming<LeaseKeepAliveRe
         let lane = Arc::clone(&lane);
         async move {
             let id = LeaseId(request.map_err(grpc_go_errors::translate)?.id);
-            keep_alive(&server, &credentials, id, &lane).await
+            tokio::select! {
+                biased;
+                response = keep_alive(&server, &credentials, id, &lane) => response,
+                end = stream_end::renewal_is_overdue(&server) => Err(end),
+            }
         }
     });
     let responses = Pipelined::new(renewals, Arc::clone(&call.server().leases.pipelined));
-    let responses = UntilErrorOrStall {
-        responses: Some(Box::pin(responses)),
-        guard: StallGuard::start(call.server()),
-    };
+    let responses = Guard::new(stream_end::quarantined(call.server())).over(responses);
     call.stream_while_led(responses, Error::NoLeader.into())
 }
 
@@ -158,29 +157,6 @@ async fn check_listed_keys(
     };
     let caller = Identity::caller(Some(&identity));
     server.access.rights().check_lease_reads(caller, response.id, &first_from)
-}
-
-/// Ends a keep-alive stream after the first error, and when the disk is stalled or the member is quarantined.
-struct UntilErrorOrStall<S> {
-    /// `None` once the stream has ended.
-    responses: Option<Pin<Box<S>>>,
-    guard: StallGuard,
-}
-
-impl<T, S: Stream<Item = Result<T, Status>>> Stream for UntilErrorOrStall<S> {
-    type Item = Result<T, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(responses) = &mut self.responses else { return Poll::Ready(None) };
-        let response = match responses.as_mut().poll_next(context) {
-            Poll::Ready(response) => response,
-            Poll::Pending => Some(Err(std::task::ready!(self.guard.poll_end(context)))),
-        };
-        if !matches!(response, Some(Ok(_))) {
-            self.responses = None;
-        }
-        Poll::Ready(response)
-    }
 }
 
 #[cfg(test)]

@@ -100,6 +100,12 @@ fn invalid(error: mvcc::check::CheckError) -> Status {
     status::of_check(&error).into()
 }
 
+impl Request for pb::MemberListRequest {
+    fn is_serializable(&self) -> bool {
+        !self.linearizable
+    }
+}
+
 impl Request for pb::RangeRequest {
     const KV_METHOD: Option<KvMethod> = Some(KvMethod::Range);
 
@@ -381,7 +387,7 @@ requests! {
         fields.text("role", &request.role);
         fields.key_range(&request.key, &request.range_end);
     },
-    pb::LeaseLeasesRequest, pb::MemberListRequest,
+    pb::LeaseLeasesRequest,
     pb::StatusRequest, pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest,
     pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
     operations::FactsRequest, operations::PeerFactsRequest, operations::UsageRequest, operations::SettingsRequest, operations::ReloadRequest, operations::BackupRequest,

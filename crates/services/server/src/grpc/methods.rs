@@ -24,6 +24,7 @@ pub(super) struct Method {
     pub(super) learner: Learner,
     pub(super) permission: Permission,
     pub(super) catch_up: CatchUp,
+    pub(super) hold: Hold,
     pub(super) memory: Memory,
     /// Whether the database must have room for the request.
     pub(super) checks_quota: bool,
@@ -57,6 +58,7 @@ impl Method {
             learner,
             permission,
             catch_up: CatchUp::Never,
+            hold: Hold::Never,
             memory: Memory::Uncounted,
             checks_quota: false,
             exists_in: |_| true,
@@ -147,6 +149,17 @@ pub(super) enum CatchUp {
     InHandler,
 }
 
+/// The requests that a member holds while it is not in touch, and may [hand back](super::hand_back).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Hold {
+    /// The call concerns this member, changes the membership, or is a stream.
+    Never,
+    /// Those that write. The handler holds a linearizable read itself, whenever it has begun.
+    Writes,
+    /// All that are not serializable.
+    Always,
+}
+
 /// The memory of a request that counts against `--memory-limit` while the request is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Memory {
@@ -208,25 +221,25 @@ macro_rules! methods {
 pub(super) static METHODS: &[Method] = methods! {
     // Method                kind          on a learner  permission     handler, other columns
     "etcdserverpb.KV" {
-        Range                Unary         Serializable  Keys           kv::range, class: Class::Read, is_limited: true;
-        Put                  Unary         Never         Keys           kv::put, memory: Memory::Message, checks_quota: true, is_limited: true;
-        Txn                  Unary         ReadOnly      Keys           kv::txn, memory: Memory::Operations, checks_quota: true, is_limited: true;
-        DeleteRange          Unary         Never         Keys           kv::delete_range, memory: Memory::Message, is_limited: true;
-        Compact              Unary         Never         Root           kv::compact, catch_up: CatchUp::Always;
+        Range                Unary         Serializable  Keys           kv::range, class: Class::Read, is_limited: true, hold: Hold::Writes;
+        Put                  Unary         Never         Keys           kv::put, memory: Memory::Message, checks_quota: true, is_limited: true, hold: Hold::Always;
+        Txn                  Unary         ReadOnly      Keys           kv::txn, memory: Memory::Operations, checks_quota: true, is_limited: true, hold: Hold::Writes;
+        DeleteRange          Unary         Never         Keys           kv::delete_range, memory: Memory::Message, is_limited: true, hold: Hold::Always;
+        Compact              Unary         Never         Root           kv::compact, catch_up: CatchUp::Always, hold: Hold::Always;
         RangeStream          ServerStream  WithFlag      Keys           range_stream::start, exists_in: Version::has_range_stream, class: Class::Read, is_limited: true;
     }
     "etcdserverpb.Lease" {
-        LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true, is_limited: true, catch_up: CatchUp::WithRoot;
-        LeaseRevoke          Unary         Never         User           lease::lease_revoke, catch_up: CatchUp::WithRoot;
+        LeaseGrant           Unary         Never         User           lease::lease_grant, checks_quota: true, is_limited: true, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        LeaseRevoke          Unary         Never         User           lease::lease_revoke, catch_up: CatchUp::WithRoot, hold: Hold::Always;
         LeaseKeepAlive       BidiStream    Never         Keys           lease::lease_keep_alive, class: Class::Routine;
-        LeaseTimeToLive      Unary         Never         User           lease::lease_time_to_live, class: Class::Read;
+        LeaseTimeToLive      Unary         Never         User           lease::lease_time_to_live, class: Class::Read, hold: Hold::Always;
         LeaseLeases          Unary         Never         Keys           lease::lease_leases, class: Class::Read, is_limited: true;
     }
     "etcdserverpb.Watch" {
         Watch                BidiStream    WithFlag      Keys           watch::start, class: Class::Routine;
     }
     "etcdserverpb.Cluster" {
-        MemberList           Unary         Never         User           cluster::member_list, in_quarantine: true, class: Class::Read;
+        MemberList           Unary         Never         User           cluster::member_list, in_quarantine: true, class: Class::Read, hold: Hold::Always;
         MemberAdd            Unary         Never         Root           cluster::member_add, catch_up: CatchUp::InHandler;
         MemberRemove         Unary         Never         Root           cluster::member_remove, catch_up: CatchUp::InHandler;
         MemberUpdate         Unary         Never         Root           cluster::member_update, catch_up: CatchUp::Always;
@@ -234,7 +247,7 @@ pub(super) static METHODS: &[Method] = methods! {
     }
     "etcdserverpb.Maintenance" {
         Status               Unary         Always        User           maintenance::status, in_quarantine: true, class: Class::Routine;
-        Alarm                Unary         ReadOnly      RootToChange   maintenance::alarm, catch_up: CatchUp::Always;
+        Alarm                Unary         ReadOnly      RootToChange   maintenance::alarm, catch_up: CatchUp::Always, hold: Hold::Always;
         Defragment           Unary         Never         RootRawErrors  maintenance::defragment;
         Hash                 Unary         Never         RootRawErrors  maintenance::hash, class: Class::Read;
         HashKV               Unary         Always        RootRawErrors  maintenance::hash_kv, class: Class::Read;
@@ -243,35 +256,35 @@ pub(super) static METHODS: &[Method] = methods! {
         Downgrade            Unary         Never         Root           maintenance::downgrade, catch_up: CatchUp::Always;
     }
     "etcdserverpb.Auth" {
-        Authenticate         Unary         WithFlag      Anyone         auth::authenticate;
-        AuthEnable           Unary         Never         OnApply        auth::auth_enable, catch_up: CatchUp::WithRoot;
-        AuthDisable          Unary         Never         OnApply        auth::auth_disable, catch_up: CatchUp::WithRoot;
-        AuthStatus           Unary         Never         OnApply        auth::auth_status, class: Class::Read;
-        UserAdd              Unary         Never         OnApply        auth::user_add, catch_up: CatchUp::WithRoot;
-        UserGet              Unary         Never         OnApply        auth::user_get, class: Class::Read;
-        UserList             Unary         Never         OnApply        auth::user_list, class: Class::Read;
-        UserDelete           Unary         Never         OnApply        auth::user_delete, catch_up: CatchUp::WithRoot;
-        UserChangePassword   Unary         Never         OnApply        auth::user_change_password, catch_up: CatchUp::WithRoot;
-        UserGrantRole        Unary         Never         OnApply        auth::user_grant_role, catch_up: CatchUp::WithRoot;
-        UserRevokeRole       Unary         Never         OnApply        auth::user_revoke_role, catch_up: CatchUp::WithRoot;
-        RoleAdd              Unary         Never         OnApply        auth::role_add, catch_up: CatchUp::WithRoot;
-        RoleGet              Unary         Never         OnApply        auth::role_get, class: Class::Read;
-        RoleList             Unary         Never         OnApply        auth::role_list, class: Class::Read;
-        RoleDelete           Unary         Never         OnApply        auth::role_delete, catch_up: CatchUp::WithRoot;
-        RoleGrantPermission  Unary         Never         OnApply        auth::role_grant_permission, catch_up: CatchUp::WithRoot;
-        RoleRevokePermission Unary         Never         OnApply        auth::role_revoke_permission, catch_up: CatchUp::WithRoot;
+        Authenticate         Unary         WithFlag      Anyone         auth::authenticate, hold: Hold::Always;
+        AuthEnable           Unary         Never         OnApply        auth::auth_enable, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        AuthDisable          Unary         Never         OnApply        auth::auth_disable, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        AuthStatus           Unary         Never         OnApply        auth::auth_status, class: Class::Read, hold: Hold::Always;
+        UserAdd              Unary         Never         OnApply        auth::user_add, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        UserGet              Unary         Never         OnApply        auth::user_get, class: Class::Read, hold: Hold::Always;
+        UserList             Unary         Never         OnApply        auth::user_list, class: Class::Read, hold: Hold::Always;
+        UserDelete           Unary         Never         OnApply        auth::user_delete, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        UserChangePassword   Unary         Never         OnApply        auth::user_change_password, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        UserGrantRole        Unary         Never         OnApply        auth::user_grant_role, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        UserRevokeRole       Unary         Never         OnApply        auth::user_revoke_role, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        RoleAdd              Unary         Never         OnApply        auth::role_add, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        RoleGet              Unary         Never         OnApply        auth::role_get, class: Class::Read, hold: Hold::Always;
+        RoleList             Unary         Never         OnApply        auth::role_list, class: Class::Read, hold: Hold::Always;
+        RoleDelete           Unary         Never         OnApply        auth::role_delete, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        RoleGrantPermission  Unary         Never         OnApply        auth::role_grant_permission, catch_up: CatchUp::WithRoot, hold: Hold::Always;
+        RoleRevokePermission Unary         Never         OnApply        auth::role_revoke_permission, catch_up: CatchUp::WithRoot, hold: Hold::Always;
     }
     // The writes of locks and elections are audited as the calls that these services make.
     "v3lockpb.Lock" {
-        Lock                 Unary         Never         Keys           lock::lock, is_on_peer_port: false, class: Class::Read, is_limited: true;
-        Unlock               Unary         Never         Keys           lock::unlock, is_on_peer_port: false, class: Class::Read;
+        Lock                 Unary         Never         Keys           lock::lock, is_on_peer_port: false, class: Class::Read, is_limited: true, hold: Hold::Always;
+        Unlock               Unary         Never         Keys           lock::unlock, is_on_peer_port: false, class: Class::Read, hold: Hold::Always;
     }
     "v3electionpb.Election" {
-        Campaign             Unary         Never         Keys           election::campaign, is_on_peer_port: false, class: Class::Read, is_limited: true;
-        Proclaim             Unary         Never         Keys           election::proclaim, is_on_peer_port: false, class: Class::Read, is_limited: true;
-        Leader               Unary         Never         Keys           election::leader, is_on_peer_port: false, class: Class::Read, is_limited: true;
+        Campaign             Unary         Never         Keys           election::campaign, is_on_peer_port: false, class: Class::Read, is_limited: true, hold: Hold::Always;
+        Proclaim             Unary         Never         Keys           election::proclaim, is_on_peer_port: false, class: Class::Read, is_limited: true, hold: Hold::Always;
+        Leader               Unary         Never         Keys           election::leader, is_on_peer_port: false, class: Class::Read, is_limited: true, hold: Hold::Always;
         Observe              ServerStream  Never         Keys           election::observe, is_on_peer_port: false, class: Class::Read, is_limited: true, is_open_ended: true;
-        Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false, class: Class::Read;
+        Resign               Unary         Never         Keys           election::resign, is_on_peer_port: false, class: Class::Read, hold: Hold::Always;
     }
     "retcd.v1.Operations" {
         Facts                Unary         Always        Operator       operations::facts, is_on_peer_port: false, class: Class::Routine;

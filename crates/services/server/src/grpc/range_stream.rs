@@ -29,7 +29,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::call::Call;
-use super::leader_guard::LeaderGuard;
+use super::stream_end::{self, Guard};
 use super::{kv, response, status};
 use crate::access::Identity;
 use crate::observe::traces;
@@ -50,7 +50,6 @@ const RANGE_RESPONSE: u32 = 1;
 /// Checks the request and returns the stream of pages.
 pub(super) async fn start(call: &Call, request: RangeRequest) -> Result<Body, Status> {
     let (server, credentials) = (call.server(), call.credentials());
-    let mut guard = call.leader_guard();
     let is_by_key = request.sort_target() == SortTarget::Key;
     match request.sort_order() {
         SortOrder::None => {}
@@ -72,20 +71,17 @@ pub(super) async fn start(call: &Call, request: RangeRequest) -> Result<Body, St
     }
     let span = traces::range_stream(credentials.span.as_ref(), &request);
     if !request.serializable {
-        let linearizable =
-            async { server.raft.linearizable().await.map_err(|refusal| status::of(&refusal)) };
-        match &mut guard {
-            Some(guard) => tokio::select! {
-                read_index = linearizable => read_index?,
-                () = guard => return Err(Status::unknown(no_leader_told())),
-            },
-            None => linearizable.await?,
+        tokio::select! {
+            confirmed = server.raft.linearizable() => confirmed.map_err(|refusal| status::of(&refusal))?,
+            end = stream_end::leader_lost(call, Status::unknown(no_leader_told())) => return Err(end),
         }
     }
     let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
     let mut pages = Pages::new(server, identity.as_ref(), request).map_err(status::of_auth)?;
     pages.list(call).await?;
     let pages = Box::pin(call.services().quick_reads().clone().stream(pages));
+    let end = Status::unknown(format!("rangeKeys: context cancelled: {}", no_leader_told()));
+    let guard = Guard::new(stream_end::leader_lost(call, end));
     Ok(response::of_raw_stream(Guarded { pages: Some(pages), guard, _span: span }))
 }
 
@@ -120,8 +116,7 @@ struct Pages {
 struct Guarded<S> {
     /// `None` after that.
     pages: Option<S>,
-    /// Present if the client requires a leader.
-    guard: Option<LeaderGuard>,
+    guard: Guard,
     /// Trace span, which ends when the response does.
     _span: Span,
 }
@@ -311,12 +306,9 @@ impl<T, S: Stream<Item = Result<T, Status>> + Unpin> Stream for Guarded<S> {
             self.pages = None;
             return Poll::Ready(None);
         };
-        if let Some(guard) = &mut self.guard
-            && Pin::new(guard).poll(context).is_ready()
-        {
+        if let Poll::Ready(end) = self.guard.poll(context) {
             self.pages = None;
-            let told = format!("rangeKeys: context cancelled: {}", no_leader_told());
-            return Poll::Ready(Some(Err(Status::unknown(told))));
+            return Poll::Ready(Some(Err(end)));
         }
         Poll::Ready(Some(page))
     }

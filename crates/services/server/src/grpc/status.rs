@@ -6,7 +6,8 @@ pub(super) use ops::of_downgrade;
 
 use machine::RequestError;
 use mvcc::check::CheckError;
-use rpc::errors::Error;
+use rpc::errors::{Error, NOT_SENT};
+use stages::standing::HandedBack;
 use tonic::{Code, Status};
 
 use crate::pipeline::reads::ReadError;
@@ -35,6 +36,11 @@ pub(crate) fn of(refusal: &Refusal) -> Status {
         Refusal::TransferTimeout => Error::TimeoutLeaderTransfer.into(),
         Refusal::Stopped | Refusal::Read(ReadError::Stopped) => Error::Stopped.into(),
     }
+}
+
+/// The status that makes etcd's client send its request again, to the next member.
+pub(super) fn of_handed_back(_: HandedBack) -> Status {
+    Status::unavailable(NOT_SENT)
 }
 
 fn of_request(error: &RequestError) -> Status {

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::Frame;
 use locks::{Mutex, MutexGuard};
-use mvcc::watch::{Body, Message, RereadError};
+use mvcc::watch::{Body, Message, RereadError, Taken};
 use otlp::Span;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
@@ -31,8 +31,7 @@ use tokio::task::AbortHandle;
 use tonic::{Status, Streaming};
 
 use super::call::Call;
-use super::leader_guard::LeaderGuard;
-use super::stall_guard::StallGuard;
+use super::stream_end::{self, Guard};
 use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
 use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES};
@@ -73,6 +72,7 @@ pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::bo
     let reading = tokio::spawn(read_requests(reader, requests, end));
     tonic::body::Body::new(Responses {
         server: Arc::clone(server),
+        guard: guard(call, Arc::clone(&stream)),
         permissions,
         stream,
         fragment_bytes: server.message_bytes_max(),
@@ -82,8 +82,29 @@ pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::bo
         client_error: Some(ended),
         spans,
         reading: reading.abort_handle(),
-        guard: call.leader_guard(),
-        stall: StallGuard::start(server),
+    })
+}
+
+/// Returns the guard that ends the stream for the member's sake.
+fn guard(call: &Call, stream: Arc<OpenStream>) -> Guard {
+    let quarantined = stream_end::quarantined(call.server());
+    let leader_lost = stream_end::leader_lost(call, Error::NoLeader.into());
+    let stuck = stream_end::stuck(call);
+    let stuck = async move {
+        let status = stuck.await;
+        if stream.end().await {
+            // The queue ends the stream, after the messages that say where to resume.
+            std::future::pending::<()>().await;
+        }
+        status
+    };
+    Guard::new(async {
+        tokio::select! {
+            biased;
+            status = quarantined => status,
+            status = leader_lost => status,
+            status = stuck => status,
+        }
     })
 }
 
@@ -324,8 +345,7 @@ struct Responses {
     client_error: Option<oneshot::Receiver<Status>>,
     spans: Option<Arc<Spans>>,
     reading: AbortHandle,
-    guard: Option<LeaderGuard>,
-    stall: StallGuard,
+    guard: Guard,
 }
 
 #[derive(Debug)]
@@ -350,12 +370,7 @@ impl Responses {
 
     /// Returns the status that ends the stream, if it must end.
     fn end(&mut self, context: &mut Context<'_>) -> Option<Status> {
-        if let Some(guard) = &mut self.guard
-            && Pin::new(guard).poll(context).is_ready()
-        {
-            return Some(Error::NoLeader.into());
-        }
-        if let Poll::Ready(status) = self.stall.poll_end(context) {
+        if let Poll::Ready(status) = self.guard.poll(context) {
             return Some(status);
         }
         if let Some(error) = &mut self.client_error {
@@ -387,8 +402,12 @@ impl Responses {
             if let Some(status) = self.end(context) {
                 return Some(status);
             }
-            if !self.stream.poll(&mut self.messages, context.waker()) {
-                return Some(Status::unavailable(automation::reconfigure::DAMAGED));
+            match self.stream.poll(&mut self.messages, context.waker()) {
+                Taken::Open | Taken::NeedsResume => {}
+                Taken::Ended => return Some(stream_end::stuck_status()),
+                Taken::Closed => {
+                    return Some(Status::unavailable(automation::reconfigure::DAMAGED));
+                }
             }
             // Permissions that changed before the waker was registered would not wake this task.
             if self.messages.is_empty() && !self.permissions.have_changed() {

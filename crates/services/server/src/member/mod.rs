@@ -44,6 +44,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::driver::Failure;
+use crate::driver::watching::Watching;
 use crate::observe::audit::{Record, Verdict};
 use crate::state::Server;
 use crate::tasks::backup::BackupTask;
@@ -57,6 +58,7 @@ use stop::Stopping;
 #[derive(Debug)]
 pub struct Member {
     server: Arc<Server>,
+    watching: Arc<Watching>,
     /// Threads of the stages.
     stages: Vec<JoinHandle<()>>,
     /// Closed when all stages have ended.

@@ -125,7 +125,7 @@ impl Member {
         let streams = connect_peers(&server, &parts, dialler, joining)?;
         let Threads { stages, failed, watching, activities } =
             start_threads(&server, parts, node_inbox, streams, feed.map(Tap::new), epoch)?;
-        let mut tasks = spawn_tasks(&server, activities, wal_scrubber);
+        let mut tasks = spawn_tasks(&server, &watching, activities, wal_scrubber);
         tasks.spawn(super::origin::keep(Arc::clone(config), origin_changes));
         if !has_no_peers {
             tasks.spawn(first_election::report_connections(Arc::clone(&server)));
@@ -133,6 +133,7 @@ impl Member {
         let member = Self {
             backups: Some(BackupTask::start(backup_handles)),
             server,
+            watching: Arc::clone(&watching),
             stages,
             failures: failed,
             tasks,
@@ -464,6 +465,7 @@ fn new_node_loop(
 
 fn spawn_tasks(
     server: &Arc<Server>,
+    watching: &Arc<Watching>,
     activities: Arc<Activities>,
     wal_scrubber: Option<wal::Scrubber>,
 ) -> JoinSet<()> {
@@ -476,7 +478,7 @@ fn spawn_tasks(
     tasks.spawn(cluster_version::watch_downgrade(Arc::clone(server)));
     tasks.spawn(old_patch_versions::watch(Arc::clone(server)));
     tasks.spawn(stall::watch(Arc::clone(server), activities));
-    tasks.spawn(space::run(Arc::clone(server)));
+    tasks.spawn(space::run(Arc::clone(server), Arc::clone(watching)));
     tasks.spawn(auto_defrag::run(Arc::clone(server)));
     tasks.spawn(supervisor::run(Arc::clone(server)));
     tasks.spawn(scrub::run(Arc::clone(server), wal_scrubber));

@@ -7,6 +7,7 @@ use tokio::task::JoinSet;
 
 use super::{Member, auto_join};
 use crate::driver::Failure;
+use crate::driver::watching::Leaving;
 use crate::observe::{log_format, traces};
 use crate::pipeline::Work;
 
@@ -72,6 +73,8 @@ impl Member {
         // Waiting lock calls now leave their queues. Without a quorum, their keys stay until their leases end.
         let _ = tokio::time::timeout(self.server.config.election, self.server.lock_calls.closed())
             .await;
+        // Before the drain, which waits until clients have read what was written.
+        self.watching.send_resume_points(Leaving::All).await;
         // Drain first: a leader drops proposals while it transfers leadership.
         self.drain().await;
         self.yield_leadership().await;

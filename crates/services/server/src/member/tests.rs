@@ -383,7 +383,12 @@ async fn wal_without_acknowledged_entries_ends_the_member_with_advice() {
         to: member.server.local.member_id,
         from: raft::NodeId(7),
         term: raft::Term(9),
-        body: raft::Body::Heartbeat { commit, context: bytes::Bytes::new(), fences: false },
+        body: raft::Body::Heartbeat {
+            commit,
+            context: bytes::Bytes::new(),
+            fences: false,
+            leader_commit: raft::LogIndex::ZERO,
+        },
     };
     member.server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);
     let failure = tokio::time::timeout(PATIENCE, unconnected::failed(&mut member)).await.unwrap();

@@ -12,7 +12,9 @@ use std::time::{Instant, UNIX_EPOCH};
 use auth::regrant;
 use config::flag::Agreement;
 use config::shared;
-use diagnosis::{Backups, Build, Facts, MemberInfo, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS};
+use diagnosis::{
+    Backups, Build, Facts, MemberInfo, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS, Stuck,
+};
 use ids::MemberId;
 use proto::etcdserverpb::AlarmType;
 
@@ -42,11 +44,9 @@ pub(crate) async fn collect_for_peers(server: &Arc<Server>) -> Facts {
 
 /// Returns the facts about this member.
 pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
-    let (links, files, serves_only_kubernetes) = tokio::join!(
-        peers::links(server),
-        files::read(server),
-        clients::is_only_kubernetes(server)
-    );
+    let only_kubernetes = clients::is_only_kubernetes(server);
+    let (links, files, serves_only_kubernetes) =
+        tokio::join!(peers::links(server), files::read(server), only_kubernetes);
     let config = server.runtime.get();
     let (raft, store, known) = (&server.raft.status, &server.storage.store, server.cluster.get());
     let now = sample(server);
@@ -102,6 +102,7 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         was_repaired: server.metrics.scrubbing.repairs.get() > 0,
         is_unconfirmed: server.storage.backend.is_unconfirmed(),
         stalled: server.health.stalled().map(|stage| stage.name().to_owned()),
+        stuck: stuck(server),
         wal_fsync: server.history.latency(&now, |sample| &sample.fsyncs, SLOW_FSYNC_SECONDS),
         backend_commit: server.history.latency(&now, |sample| &sample.commits, SLOW_COMMIT_SECONDS),
         elections: server.history.elections(&now),
@@ -141,6 +142,12 @@ pub(crate) async fn collect(server: &Arc<Server>) -> Facts {
         settings,
         minor_settings: shared::settings(&config, Agreement::Optional),
     }
+}
+
+fn stuck(server: &Server) -> Option<Stuck> {
+    let cause = server.health.standing.cause()?.name().to_owned();
+    let peers = server.peers_to_blame().into_iter().map(|peer| peer.name).collect();
+    Some(Stuck { cause, peers })
 }
 
 /// Returns the facts about backups, if they are on.

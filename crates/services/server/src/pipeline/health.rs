@@ -9,6 +9,7 @@ use stages::stall::Stage;
 use tokio::sync::watch;
 
 use super::leaving::Leaving;
+use super::standing::SharedStanding;
 
 /// The error that a quarantined member returns.
 pub(crate) const QUARANTINED: &str =
@@ -28,6 +29,8 @@ pub(crate) struct Health {
     pub(crate) mismatch: Flag,
     /// The stage that is stalled. From `tasks::stall`.
     pub(crate) stall: watch::Sender<Option<Stage>>,
+    /// Whether the member is in touch with its cluster, or stuck. From the node loop.
+    pub(crate) standing: SharedStanding,
     /// The member has caught up, so its quota applies. From the apply stage.
     pub(crate) enforces_quota: Flag,
     /// The state of disk space. From the apply stage.

@@ -13,6 +13,7 @@ pub(crate) mod peers;
 pub(crate) mod proposals;
 pub(crate) mod raft_status;
 pub(crate) mod reads;
+pub(crate) mod standing;
 pub(crate) mod waking;
 
 use std::sync::Arc;

@@ -287,10 +287,10 @@ impl RaftNode {
         let timed_out = || Refusal::from(self.leader_view().explain_timeout(begun.into_std()));
         let (mut has_waited, mut last_attempt) = (false, None);
         let refusal = loop {
-            has_waited |= self.status.leader() == raft::NodeId::NONE;
-            if self.status.leader() == raft::NodeId::NONE
-                && let Err(refusal) = self.wait_for_leader(deadline).await
-            {
+            let must_wait = !self.reaches_leader();
+            has_waited |= must_wait;
+            // Boxed, so that other proposals do not pay for the size of this future.
+            if must_wait && let Err(refusal) = Box::pin(self.wait_for_leader(deadline)).await {
                 // etcd would have sent it to that leader, and waited for the outcome.
                 break if had_leader && refusal == Refusal::NoLeaderInTime {
                     timed_out()
@@ -472,10 +472,19 @@ impl RaftNode {
         }
     }
 
-    /// Waits for a leader, as etcd does before it proposes.
+    fn reaches_leader(&self) -> bool {
+        self.status.leader() != raft::NodeId::NONE
+            && !self.pipeline.health.standing.get().is_cut_off
+    }
+
+    /// Waits for a leader, as etcd does before it proposes. Unlike etcd, it also waits for proof that the leader hears this member: after
+    /// a partition, the leader's connections come back before this member's own.
     async fn wait_for_leader(&self, deadline: tokio::time::Instant) -> Result<(), Refusal> {
-        let led = tokio::time::timeout_at(deadline, self.leader_after(raft::Term(0)));
-        led.await.unwrap_or(Err(Refusal::NoLeaderInTime))
+        let reached = async {
+            self.pipeline.health.standing.wait_for(|standing| !standing.is_cut_off).await;
+            self.leader_after(raft::Term(0)).await
+        };
+        tokio::time::timeout_at(deadline, reached).await.unwrap_or(Err(Refusal::NoLeaderInTime))
     }
 
     /// Waits until the leader of a later term is known.
@@ -596,6 +605,7 @@ mod tests {
             commit: raft::LogIndex::ZERO,
             context: Bytes::new(),
             fences: false,
+            leader_commit: raft::LogIndex::ZERO,
         };
         receive(9, heartbeat);
         server.raft.leader_after(raft::Term(0)).await.unwrap();
@@ -648,6 +658,7 @@ mod tests {
             commit: raft::LogIndex::ZERO,
             context: Bytes::new(),
             fences: false,
+            leader_commit: raft::LogIndex::ZERO,
         };
         receive(9, heartbeat()).await;
         let mut read = std::pin::pin!(server.raft.linearizable());

@@ -5,6 +5,7 @@ use std::time::Instant;
 use automation::recovery::Recovered;
 use automation::{MemberStatus, Provenance, pre_stop};
 use backup_format::{ChainId, HistoryIds, Lineage, Policy, StoreId, Written};
+use stages::standing::Cause;
 
 use super::Server;
 
@@ -33,6 +34,19 @@ pub(crate) struct Jobs {
 }
 
 impl Server {
+    /// Returns the peers whose links make this member stuck: its leader, and those that it does not hear.
+    pub(crate) fn peers_to_blame(&self) -> Vec<machine::Member> {
+        if !matches!(self.health.standing.cause(), Some(Cause::CutOff | Cause::SlowLink)) {
+            return Vec::new();
+        }
+        let leader = self.raft.status.leader().0;
+        let mut peers = self.other_members();
+        peers.retain(|peer| peer.id == leader || self.peers.active_since(peer.id).is_none());
+        // A member that has never started has no name, and no link.
+        peers.retain(|peer| !peer.name.is_empty());
+        peers
+    }
+
     /// Returns the status that peers get from `/retcd/status`.
     pub(crate) fn status(&self) -> MemberStatus {
         let Self { config, health, peers, storage, .. } = self;

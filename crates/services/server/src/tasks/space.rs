@@ -15,6 +15,7 @@ use stages::apply::Request;
 use stages::space::SpaceStatus;
 use tokio::task::JoinSet;
 
+use crate::driver::watching::{Leaving, Watching};
 use crate::ops::{alarms, peer_status};
 use crate::state::Server;
 
@@ -28,9 +29,9 @@ const RECONNECTED_TIME: Duration = Duration::from_secs(2);
 const FREE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs as long as the member.
-pub(crate) async fn run(server: Arc<Server>) {
+pub(crate) async fn run(server: Arc<Server>, watching: Arc<Watching>) {
     tokio::join!(
-        react(Arc::clone(&server)),
+        react(Arc::clone(&server), &watching),
         disconnect_while_withdrawn(&server),
         free_space(&server)
     );
@@ -49,7 +50,7 @@ async fn free_space(server: &Server) {
     }
 }
 
-async fn react(server: Arc<Server>) {
+async fn react(server: Arc<Server>, watching: &Watching) {
     let mut changes = server.health.space.subscribe();
     let (mut handover, epoch, election) =
         (Handover::default(), Instant::now(), server.config.election);
@@ -69,6 +70,11 @@ async fn react(server: Arc<Server>) {
         server.health.withdrawn.set(is_withdrawn);
         if is_withdrawn {
             catching_up = JoinSet::new();
+            if !server.health.refuses_clients.is_set() {
+                // The connections need a moment to write these messages.
+                watching.send_resume_points(Leaving::All).await;
+                tokio::time::sleep(server.config.heartbeat).await;
+            }
             refuse_clients(&server, true);
         } else if server.health.refuses_clients.is_set() && catching_up.is_empty() {
             let server = Arc::clone(&server);

@@ -2,7 +2,9 @@
 //!
 //! The task runs on the executor of the clients, because the node loop of a member that is alone waits for the disk itself. It
 //! tells the node loop, which hands over leadership, and [`Health`](crate::pipeline::health::Health), where health checks
-//! and streams see it. The member does not exit: a process that hangs on its disk cannot, and would keep its sockets open.
+//! see it. The member does not exit: a process that hangs on its disk cannot, and would keep its sockets open.
+//!
+//! The task also tells the node loop how far away the peers are, for [`stages::standing`].
 
 use std::sync::Arc;
 
@@ -18,8 +20,13 @@ use crate::state::Server;
 pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
     let mut sampler = Sampler::new(activities);
     let mut detector = StallDetector::new(server.config.election_ticks());
+    let mut round_trip_ticks = 0;
     loop {
         super::aligned::sleep(server.config.heartbeat).await;
+        let ticks = round_trip_in_ticks(&server);
+        if std::mem::replace(&mut round_trip_ticks, ticks) != ticks {
+            server.pipeline.node.send_all([Work::Node(Input::RoundTrip(ticks))]);
+        }
         let [wal, commit, apply] = sampler.sample();
         // A write that waits for space is a stall too: without commits, a leader can send no snapshot.
         let SpaceStatus { wal_waits, commit_waits, .. } = *server.health.space.borrow();
@@ -39,6 +46,14 @@ pub(crate) async fn watch(server: Arc<Server>, activities: Arc<Activities>) {
         server.health.stall.send_replace(stalled);
         server.pipeline.node.send_all([Work::Node(Input::Stalled(stalled))]);
     }
+}
+
+/// Returns the round-trip time to the most distant peer, to the nearest heartbeat interval.
+fn round_trip_in_ticks(server: &Server) -> u64 {
+    let heartbeat = server.config.heartbeat;
+    let time = server.peers.transport().map(|peers| peers.round_trip()).unwrap_or_default();
+    let ticks = (time + heartbeat / 2).as_nanos() / heartbeat.as_nanos().max(1);
+    u64::try_from(ticks).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -140,6 +140,8 @@ pub(super) struct Watcher {
     pub(super) next: i64,
     /// The lowest revision that its progress may have: the requested start revision, or else that of its creation.
     start: i64,
+    /// The client knows that it has all events up to this revision. It may know more.
+    told: i64,
     pub(super) options: EventOptions,
     wants_progress: bool,
     /// Whether to send progress at the next tick, because no event was sent since the last one.
@@ -322,6 +324,7 @@ impl Hub {
             spec.watch_id
         };
         let next = if spec.start_revision == 0 { store_revision + 1 } else { spec.start_revision };
+        let start = if spec.start_revision == 0 { store_revision } else { spec.start_revision };
         let watcher = Watcher {
             stream: stream_id.slot,
             id,
@@ -329,7 +332,8 @@ impl Hub {
             place: 0,
             is_synced: false,
             next,
-            start: if spec.start_revision == 0 { store_revision } else { spec.start_revision },
+            start,
+            told: start,
             options: EventOptions {
                 wants_previous: spec.wants_previous,
                 drops_puts: spec.drops_puts,
@@ -451,6 +455,33 @@ impl Hub {
             let body = Body::Progress;
             self.enqueue(slot, Message { watch_id, revision: current, may_fragment: false, body });
         }
+    }
+
+    /// Tells the watchers of a stream that is about to end where to resume, with a progress message each. The message follows their queued
+    /// events, and names no revision beyond those.
+    ///
+    /// A client resumes after the last revision that it was told. For a quiet watcher that may be long ago, and compacted by now. Other
+    /// watchers get no message, because their clients have not asked for one. `compacted` is the highest revision that may be compacted.
+    pub fn send_resume_points(&mut self, stream_id: StreamId, compacted: i64) {
+        let Some(stream) = self.stream(stream_id) else { return };
+        for slot in Vec::from_iter(stream.watchers.values().flatten().copied()) {
+            let Some(watcher) = self.watchers[slot as usize].as_mut() else { continue };
+            let revision = if watcher.is_synced { self.current } else { watcher.next - 1 };
+            if watcher.told <= compacted && watcher.told < revision {
+                watcher.told = revision;
+                let (watch_id, body) = (watcher.id, Body::Progress);
+                self.enqueue(
+                    stream_id.slot,
+                    Message { watch_id, revision, may_fragment: false, body },
+                );
+            }
+        }
+    }
+
+    /// Ends a stream after its queued messages: see [`Taken::Ended`]. It stays open until [`Hub::close_stream`].
+    pub fn end_stream(&mut self, stream_id: StreamId) {
+        let waker = self.stream(stream_id).and_then(|stream| stream.queue.end());
+        self.wakers.extend(waker);
     }
 
     /// The time at which [`Hub::tick`] next has something to do.
@@ -583,6 +614,7 @@ impl Hub {
                     fallen.push(slot);
                 } else {
                     watcher.next = batch.revision + 1;
+                    watcher.told = batch.revision;
                     self.stats.events += event_count;
                 }
             }

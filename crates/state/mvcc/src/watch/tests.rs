@@ -448,6 +448,45 @@ fn watch_catch_up_never_splits_a_revision() {
 }
 
 #[test]
+fn watch_resume_points_go_to_the_watchers_that_a_compaction_may_have_passed() {
+    let resume_points = |compacted| {
+        let mut test = TestHub::new();
+        let stream = test.stream();
+        for key in ["quiet", "earlier", "busy"] {
+            test.watch(stream, key);
+        }
+        test.create(stream, watch_from("future", 5));
+        for change in ["+other", "+earlier", "+busy"] {
+            test.write(&[change]);
+        }
+        test.drain(stream);
+        test.hub.send_resume_points(stream, compacted);
+        test.drain(stream)
+    };
+    assert_eq!(resume_points(-1), [""; 0]);
+    assert_eq!(resume_points(2), ["0 r4 progress"]);
+    assert_eq!(resume_points(3), ["0 r4 progress", "1 r4 progress"]);
+    assert_eq!(resume_points(i64::MAX), ["0 r4 progress", "1 r4 progress"]);
+}
+
+#[test]
+fn watch_stream_ends_after_resume_points_that_skip_no_event() {
+    let mut test = TestHub::with(Limits { queue_messages: 1, ..Limits::default() });
+    let stream = test.stream();
+    test.watch(stream, "quiet");
+    test.watch(stream, "k");
+    for change in ["+k", "+other"].repeat(9) {
+        test.write(&[change]);
+    }
+    test.hub.send_resume_points(stream, i64::MAX);
+    test.hub.end_stream(stream);
+    // The queue takes four messages for each watcher, so the event at revision 18 did not fit.
+    assert_eq!(test.drain(stream)[7..], ["1 r16 +k@16", "0 r19 progress", "1 r17 progress"]);
+    test.catch_up();
+    assert_eq!(test.drain(stream), [""; 0]);
+}
+
+#[test]
 fn watch_progress_request_is_answered_when_all_watchers_are_synced() {
     let mut test = TestHub::new();
     let stream = test.stream();

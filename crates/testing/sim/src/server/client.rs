@@ -14,8 +14,10 @@ use proto::etcdserverpb::{
 };
 use raft::{NodeId, Role};
 use raft_driver::{Input, Proposal};
+use stages::standing::{HandedBack, State};
 
 use super::env::{Env, Event, Life, Step};
+use super::holding;
 use super::marks::Mark;
 use super::node::Live;
 use super::plant::PlantedBug;
@@ -51,6 +53,8 @@ pub(super) enum Answer {
     Refused,
     /// The member could not carry out the request. Nothing has changed.
     Unavailable,
+    /// The client is to send its write again, to another member.
+    HandedBack(HandedBack),
 }
 
 /// A client.
@@ -60,6 +64,8 @@ pub(super) struct Client {
     /// Number of its operations so far.
     number: u64,
     under_way: Option<(u64, bool)>,
+    /// Its latest write, to send it again.
+    write: Option<Op>,
     /// The newest revision that it has read from each member, by life.
     seen: BTreeMap<Life, i64>,
     leases: Vec<i64>,
@@ -119,6 +125,9 @@ impl World {
         let op = client.draw(env);
         client.number += 1;
         client.under_way = Some((client.number, matches!(op, Op::Write(_))));
+        if let Op::Write(_) = op {
+            client.write = Some(op.clone());
+        }
         env.ops += 1;
         let (number, at) = (client.number, client.node);
         let delay = env.workload.around(1_000);
@@ -160,6 +169,7 @@ impl World {
             return;
         }
         let Some(client) = clients.get_mut(place) else { return };
+        let is_current = client.under_way.is_some_and(|(under_way, _)| under_way == number);
         match answer {
             Answer::Read { revision, life } => {
                 env.witness.learned(*revision);
@@ -170,9 +180,16 @@ impl World {
             Answer::Written(told) => client.revision = client.revision.max(told.revision),
             // Next time, try another member.
             Answer::Unavailable => client.node = 0,
-            Answer::Renewed | Answer::Refused => {}
+            Answer::HandedBack(_) if is_current && let Some(write) = client.write.clone() => {
+                env.mark(Mark::WriteHandedBack);
+                let next = nodes.range(client.node + 1..).next().or(nodes.first_key_value());
+                client.node = next.map_or(client.node, |(id, _)| *id);
+                let (at, op) = (client.node, Box::new(write));
+                return env.after(1_000, Event::Arrive { client: place, number, at, op });
+            }
+            Answer::Renewed | Answer::Refused | Answer::HandedBack(_) => {}
         }
-        if client.under_way.is_some_and(|(under_way, _)| under_way == number) {
+        if is_current {
             client.under_way = None;
         }
     }
@@ -301,22 +318,31 @@ impl Live {
     pub(super) fn serve(&mut self, client: usize, number: u64, op: Op, env: &mut Env) -> Step {
         let arrived_us = env.now_us();
         match op {
+            Op::Write(request)
+                if self.standing.state != State::InTouch && holding::moves_on(client) =>
+            {
+                self.hold(client, number, request, env)?;
+            }
+            Op::Write(_) if self.status.leader == NodeId::NONE => {
+                self.answer(client, number, Answer::Unavailable, env);
+            }
             Op::Write(request) => {
-                if self.status.leader == NodeId::NONE {
-                    self.answer(client, number, Answer::Unavailable, env);
-                    return Ok(());
-                }
-                let name = env.name();
-                self.waiters.insert(name, (client, number));
+                let name = self.propose_for(client, number, request, env);
                 if env.plant == PlantedBug::AckOnPropose && self.status.role == Role::Leader {
                     let revision = self.reader.current_revision() + 1;
                     let told = Told { revision, ..Told::default() };
                     env.witness.acknowledged(name, &told)?;
                 }
-                self.propose(name, request, env);
             }
             Op::Linearizable(request, floor) => {
-                let pending = PendingRead { client, number, request, floor, arrived_us };
+                let pending = PendingRead {
+                    client,
+                    number,
+                    request,
+                    floor,
+                    arrived_us,
+                    releases_write: false,
+                };
                 self.read_linearizable(pending, env)?;
             }
             Op::Serializable(request, seen) => {
@@ -324,14 +350,34 @@ impl Live {
                 let request = RangeRequest { serializable: true, ..request };
                 // After a restart, a member may be behind what the client saw.
                 let floor = seen.map_or(0, |(life, seen)| if life == self.life { seen } else { 0 });
-                self.read_now(PendingRead { client, number, request, floor, arrived_us }, env)?;
+                self.read_now(
+                    PendingRead {
+                        client,
+                        number,
+                        request,
+                        floor,
+                        arrived_us,
+                        releases_write: false,
+                    },
+                    env,
+                )?;
             }
             Op::Renew(id, is_forwarded) => self.renew(client, number, id, is_forwarded, env)?,
         }
         Ok(())
     }
 
-    fn propose(&mut self, name: u64, request: Request, env: &mut Env) {
+    /// Proposes a client's write, and returns the id of the request.
+    pub(super) fn propose_for(
+        &mut self,
+        client: usize,
+        number: u64,
+        request: Request,
+        env: &mut Env,
+    ) -> u64 {
+        let name = env.name();
+        self.waiters.insert(name, (client, number));
+        env.witness.attempts(name, client, number);
         let proposal = proposal(name, request);
         if let Some(degraded) = &mut env.degraded {
             degraded.proposed(proposal.data.len());
@@ -341,5 +387,6 @@ impl Live {
             1 => self.push_as_guest(Input::Propose(proposal), env),
             _ => self.push_raft_input(Input::Propose(proposal), env),
         }
+        name
     }
 }

@@ -50,6 +50,7 @@ mod degraded;
 mod env;
 mod faults;
 mod forced;
+mod holding;
 mod leases;
 mod marks;
 mod node;

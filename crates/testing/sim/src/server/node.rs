@@ -16,6 +16,7 @@ use stages::log::{LogFiles, LogWork};
 use stages::node::Input;
 use stages::schedule::{Due, Unreported};
 use stages::stall::{Stage, StallDetector};
+use stages::standing::Standing;
 use stages::watch::{WatchStage, Work};
 use stages::{
     ApplyStage, Authority, Committer, LogWriter, NodeLoop, ReadIndex, Volumes, WalReader,
@@ -25,6 +26,7 @@ use vfs::sim::{DirOrder, Model as DiskModel, Seeded, SimDisk};
 
 use super::connection::Connection;
 use super::env::{Actor, Env, Event, Life, Step, Stop};
+use super::holding::HeldWrite;
 use super::leases::PendingRenewal;
 use super::marks::Mark;
 use super::plant::PlantedBug;
@@ -126,6 +128,11 @@ pub(super) struct Live {
     pub(super) has_run: [bool; Actor::COUNT],
     pub(super) detector: StallDetector,
     pub(super) stalled: Option<Stage>,
+    pub(super) standing: Standing,
+    /// When it last became stuck, on its clock.
+    pub(super) stuck_since: Duration,
+    /// The writes that it holds, by client and number.
+    pub(super) held: BTreeMap<(usize, u64), HeldWrite>,
     pub(super) handover: automation::space::Handover,
     /// Whether it has closed its raft connections, because its volume is full. Unlike the server, it does not reconnect meanwhile.
     pub(super) is_disconnected: bool,
@@ -334,6 +341,9 @@ impl Node {
             has_run: [false; Actor::COUNT],
             detector: StallDetector::new(env.swarm.election_ticks),
             stalled: None,
+            standing: Standing::default(),
+            stuck_since: Duration::ZERO,
+            held: BTreeMap::new(),
             handover: automation::space::Handover::default(),
             is_disconnected: false,
             log_batch: None,

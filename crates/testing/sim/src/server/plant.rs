@@ -61,6 +61,8 @@ pub enum PlantedBug {
     GuestWakesNobody,
     /// A worker that has borrowed a connection does not wake the task that was polled meanwhile.
     MissedPollIgnored,
+    /// A stuck member proposes a write, and hands it back all the same.
+    SentWriteHandedBack,
 }
 
 impl PlantedBug {
@@ -90,5 +92,6 @@ impl PlantedBug {
         Self::SegmentsNotHeld,
         Self::GuestWakesNobody,
         Self::MissedPollIgnored,
+        Self::SentWriteHandedBack,
     ];
 }

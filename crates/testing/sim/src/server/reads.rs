@@ -23,6 +23,8 @@ pub(super) struct PendingRead {
     /// the read began; for a serializable one, the newest that this client has read in this life of the member.
     pub(super) floor: i64,
     pub(super) arrived_us: u64,
+    /// Whether it reads nothing, and only lets the client's held write go on.
+    pub(super) releases_write: bool,
 }
 
 impl Live {
@@ -90,7 +92,11 @@ impl Live {
 
     /// Answers a read from the applied state, after comparing the result with the model.
     pub(super) fn read_now(&mut self, pending: PendingRead, env: &mut Env) -> Step {
-        let PendingRead { client, number, request, floor, .. } = pending;
+        let PendingRead { client, number, request, floor, releases_write, .. } = pending;
+        if releases_write {
+            self.release(client, number, env);
+            return Ok(());
+        }
         let answer = match self.reader.range(&request) {
             Ok(range) => {
                 let response = range.into_response()?;

@@ -79,6 +79,7 @@ impl Live {
                 }
             }
             Effect::Status(status) => self.status_is(status, env)?,
+            Effect::Standing(standing) => self.set_standing(standing, env),
             Effect::Authority(authority) => self.set_authority(authority, env)?,
             Effect::Fetch(fetch) => {
                 self.fetches.push_back(fetch);
@@ -233,6 +234,7 @@ impl Live {
             env.trace(self.id(), "stalled", [stalled.map_or(0, |stage| stage as u64 + 1), 0, 0]);
             self.push_input(Input::Stalled(stalled), env);
         }
+        self.hand_back_writes(env);
         self.wake_at(Actor::Stall, self.local(env) + HEARTBEAT, env);
     }
 

@@ -223,7 +223,17 @@ impl World {
         if watcher.needs_resume {
             live.watch.hub.resume(stream);
         }
-        watcher.needs_resume = watcher.queue.take(8, &mut messages, None) == Taken::NeedsResume;
+        if live.is_stuck() {
+            live.watch.hub.send_resume_points(stream, i64::MAX);
+            live.watch.hub.end_stream(stream);
+        }
+        let taken = watcher.queue.take(8, &mut messages, None);
+        watcher.needs_resume = taken == Taken::NeedsResume;
+        if taken == Taken::Ended {
+            env.mark(Mark::WatchEnded);
+            live.watch.close_stream(stream);
+            watcher.at = None;
+        }
         for message in messages {
             if watcher.take(&message, env)? {
                 live.watch.close_stream(stream);

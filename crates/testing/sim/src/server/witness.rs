@@ -43,6 +43,10 @@ pub(super) struct Witness {
     log: Vec<Logged>,
     /// Indexes of the requests in the log, by request id.
     places: BTreeMap<u64, u64>,
+    /// The client and the number of its write, by the id of each request that was proposed for it.
+    attempts: BTreeMap<u64, (usize, u64)>,
+    /// Indexes of the writes in the log, by client and number.
+    written: BTreeMap<(usize, u64), u64>,
     /// Ids of requests that a member reported as dropped.
     dropped: BTreeSet<u64>,
     leaders: BTreeMap<u64, u64>,
@@ -68,6 +72,8 @@ impl Witness {
             model,
             log: vec![first],
             places: BTreeMap::new(),
+            attempts: BTreeMap::new(),
+            written: BTreeMap::new(),
             dropped: BTreeSet::new(),
             leaders: BTreeMap::new(),
             votes: BTreeMap::new(),
@@ -99,6 +105,11 @@ impl Witness {
     /// Records that a client has learned of a revision.
     pub(super) fn learned(&mut self, revision: i64) {
         self.floor = self.floor.max(revision);
+    }
+
+    /// Records that a request is proposed for this write of a client.
+    pub(super) fn attempts(&mut self, name: u64, client: usize, number: u64) {
+        self.attempts.insert(name, (client, number));
     }
 
     /// Checks an entry that a member applies, and records it if it is new.
@@ -161,6 +172,12 @@ impl Witness {
         if let Some(before) = self.places.insert(name, index) {
             let detail = format!("request {name} is entry {before} and entry {index}");
             return broken("nothing is done twice", detail);
+        }
+        if let Some(write) = self.attempts.remove(&name)
+            && let Some(before) = self.written.insert(write, index)
+        {
+            let detail = format!("write {write:?} is entry {before} and entry {index}");
+            return broken("no write of a client is done twice", detail);
         }
         let Some(request) = request.request else { return Ok(None) };
         let request = self.leases.with_least_ttl(request);

@@ -214,6 +214,7 @@ fn expected(plant: PlantedBug) -> &'static [&'static str] {
             &["events are the model's", "all answer what the model answers", "equal hashes"]
         }
         PlantedBug::AckOnPropose => &["acknowledged writes are there"],
+        PlantedBug::SentWriteHandedBack => &["no write of a client is done twice"],
         PlantedBug::StallNotReported => &["a stalled leader hands over"],
         PlantedBug::QueueingCountsAsStall => &["slow is not stalled", "elections are bounded"],
     }

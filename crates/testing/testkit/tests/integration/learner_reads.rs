@@ -138,10 +138,10 @@ async fn check(config: Config, has_range_stream: bool) -> Result<()> {
     trial.wait_reads(LEARNER, 50).await.context("after the leader change")?;
 
     // The learner is alone. A watch that requires a leader must end, so that its client moves to another member.
-    let mut watch = watch_with_leader(&trial.cluster.nodes()[LEARNER].client_url, &token).await?;
+    let watch = watch_with_leader(&trial.cluster.nodes()[LEARNER].client_url, &token).await?;
     cut(&trial, LEARNER, &VOTERS);
-    let end = timeout(testenv::TIMEOUT, watch.message()).await.context("the watch goes on")?;
-    assert_eq!(end.unwrap_err().message(), "etcdserver: no leader");
+    let end = timeout(testenv::TIMEOUT, watch.filter_map(Result::err).next()).await;
+    assert_eq!(end.context("the watch goes on")?.unwrap().code(), tonic::Code::Unavailable);
     check_unanswered(&learner, &reads).await;
     trial.cluster.proxy().unwrap().heal();
     trial.wait_reads(LEARNER, 50).await.context("after the learner was cut off")?;

@@ -35,6 +35,7 @@ mod removal;
 mod restored_members;
 mod scheduled_backups;
 mod scrub;
+mod sick_member;
 mod tracing;
 mod waiting_locks;
 mod wal_damage;

@@ -354,7 +354,9 @@ impl Env {
                 });
                 Body::AppendResponse { index, rejection }
             }
-            "MsgHeartbeat" => Body::Heartbeat { commit, context, fences: false },
+            "MsgHeartbeat" => {
+                Body::Heartbeat { commit, context, fences: false, leader_commit: LogIndex::ZERO }
+            }
             "MsgHeartbeatResp" => Body::HeartbeatResponse { context },
             "MsgVote" => Body::Vote(VoteRequest { last: id, transfer: false }),
             "MsgVoteResp" => Body::VoteResponse { reject: false },

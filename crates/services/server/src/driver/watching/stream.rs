@@ -11,7 +11,7 @@ use mvcc::watch::{Message, Queue, Taken, WatchSpec};
 use proto::etcdserverpb::WatchCreateRequest;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::{Mail, Request, StreamKey, Watching};
+use super::{Leaving, Mail, Request, StreamKey, Watching};
 use crate::observe::traffic::StreamClient;
 
 /// Maximum number of messages that a stream takes at once.
@@ -113,6 +113,12 @@ impl OpenStream {
         self.request(Request::Progress).await;
     }
 
+    /// Tells the watchers where to resume, and lets the queue end after that. Returns false if the hub has not done so.
+    pub(crate) async fn end(&self) -> bool {
+        let is_started = *self.is_started.lock();
+        is_started && self.watching.send_resume_points(Leaving::One(self.key)).await
+    }
+
     async fn request(&self, request: Request) {
         let permit = self.permit().await;
         self.send(request, permit);
@@ -148,16 +154,15 @@ impl OpenStream {
         self.watching.inbox.send_all([Mail::Failure(error)]);
     }
 
-    /// Takes the queued messages, up to [`POLL_MESSAGES`]. If there are none, the waker is called when one arrives. Returns false if
-    /// the stage has closed the stream.
-    pub(crate) fn poll(&self, into: &mut VecDeque<Message>, waker: &Waker) -> bool {
+    /// Takes the queued messages, up to [`POLL_MESSAGES`]. If there are none, the waker is called when one arrives.
+    pub(crate) fn poll(&self, into: &mut VecDeque<Message>, waker: &Waker) -> Taken {
         let taken = self.queue.take(POLL_MESSAGES, into, Some(waker));
         if taken == Taken::NeedsResume {
             self.send(Request::Resume, None);
         }
         // The stream has dropped its earlier messages.
         self.watching.reserve_events();
-        taken != Taken::Closed
+        taken
     }
 }
 

@@ -1,7 +1,7 @@
 use std::task::Poll;
 
 use futures_util::FutureExt as _;
-use mvcc::watch::{Body, Message};
+use mvcc::watch::{Body, Message, Taken};
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -28,7 +28,7 @@ fn of_key() -> WatchCreateRequest {
 async fn messages(stream: &OpenStream) -> VecDeque<Message> {
     let mut messages = VecDeque::new();
     let polled = std::future::poll_fn(|context| {
-        assert!(stream.poll(&mut messages, context.waker()));
+        assert_ne!(stream.poll(&mut messages, context.waker()), Taken::Closed);
         if messages.is_empty() { Poll::Pending } else { Poll::Ready(()) }
     });
     tokio::time::timeout(Duration::from_secs(60), polled).await.expect("a message arrives");
@@ -89,7 +89,7 @@ async fn streams_do_not_block_during_a_long_turn_and_their_requests_are_limited(
     let old = watch(&watching, of_key()).await;
 
     let stalled = stall(&watching).await;
-    assert!(old.has_room() && old.poll(&mut VecDeque::new(), Waker::noop()));
+    assert!(old.has_room() && old.poll(&mut VecDeque::new(), Waker::noop()) != Taken::Closed);
     drop(old);
     assert_eq!(watching.stats().0.watchers, 1);
     let new = OpenStream::new(&watching);

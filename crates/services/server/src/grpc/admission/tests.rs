@@ -12,13 +12,12 @@ use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use rpc::health::HealthCheckRequest;
 use rpc::health::health_check_response::ServingStatus;
 use rpc::health::health_client::HealthClient;
+use stages::standing::Standing;
 use tokio::time::timeout;
-use tokio_stream::StreamExt as _;
 use tonic::{Code, Request};
 
 use super::*;
 use crate::config::Config;
-use crate::grpc::leader_guard::{LeaderGuard, end_without_leader};
 use crate::member::{Member, unconnected};
 use crate::version::parse_emulated;
 
@@ -86,22 +85,6 @@ async fn require_leader_refuses_requests_without_a_leader() {
     drop(member);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn require_leader_ends_streams_without_a_leader() {
-    let dir = tempfile::tempdir().unwrap();
-    let (member, _) = leaderless(dir.path(), "3.6");
-    let server = unconnected::server(&member);
-    let silent = tokio_stream::pending::<Result<(), Status>>;
-    let patience = Duration::from_secs(1);
-    let mut patient = end_without_leader(None, silent(), Error::NoLeader.into());
-    assert!(timeout(patience, patient.next()).await.is_err(), "nobody asked for it");
-    let mut stream =
-        end_without_leader(Some(LeaderGuard::start(server)), silent(), Error::NoLeader.into());
-    let last = stream.next().await.unwrap().unwrap_err();
-    assert_eq!((last.code(), last.message()), (Code::Unavailable, "etcdserver: no leader"));
-    assert!(stream.next().await.is_none());
-}
-
 /// Runs on one thread, so that a task that was woken first has run by the time another one continues.
 #[tokio::test]
 async fn require_leader_ends_open_streams_with_the_errors_of_etcd() {
@@ -138,15 +121,8 @@ async fn require_leader_ends_open_streams_with_the_errors_of_etcd() {
     let mut unled_pages = kv.range_stream(all).await.unwrap().into_inner();
     assert_eq!(pages.message().await.unwrap().unwrap().range_response.unwrap().kvs.len(), 10);
 
-    // The node loop does not overwrite this status until it has something else to report.
-    server.raft.status.update(&raft_driver::Status {
-        term: server.raft.status.term(),
-        leader: raft::NodeId::NONE,
-        role: raft::Role::Follower,
-        commit: server.raft.status.commit(),
-        reads_locally: false,
-        is_learner: false,
-    });
+    // The node loop does not overwrite this until it has something else to report.
+    server.health.standing.set(Standing { has_lost_leader: true, ..Standing::default() });
     let told = |status: Status| format!("{:?} {}", status.code(), status.message());
     for mut stream in statuses {
         let end = stream.message().await.unwrap_err();

@@ -163,6 +163,30 @@ pub(super) const HEALTH: &[Metric] = &[
         "1 if a WAL write, a database commit or apply has stopped making progress.",
         |s| flag(s.server.health.stalled().is_some()),
     ),
+    family(
+        Gauge,
+        "retcd_member_stuck",
+        &["cause"],
+        "1 if the member is stuck for this cause, and sends its clients to other members.",
+        |s, out| {
+            let found = s.server.health.standing.cause();
+            for cause in stages::standing::Cause::ALL {
+                out.value(&[cause.name()], flag(found == Some(cause)));
+            }
+        },
+    ),
+    family(
+        Gauge,
+        "retcd_member_stuck_link",
+        &["peer"],
+        "1 if the member is stuck because of its link to the peer with this name.",
+        |s, out| {
+            for peer in s.server.peers_to_blame() {
+                out.value(&[&peer.name], 1.0);
+            }
+        },
+    )
+    .appears(&["while a link is the cause"]),
     gauge("retcd_disk_space_short", "1 if the member's volume is nearly full.", |s| {
         flag(s.server.health.space.borrow().is_short)
     }),

@@ -122,6 +122,7 @@ function renderMembers({ id, members, diagnosis }) {
     const isReached = members.some((other) => other.facts?.links.some((link) => link.to === member.id && link.is_up));
     let [style, state] = finding ? [finding.severity, "Needs attention"] : ["ok", "Healthy"];
     if (!facts) [style, state] = isReached ? ["", "Not checked"] : ["critical", "Down"];
+    else if (finding?.check === "stuck-member") [style, state] = ["critical", "Stuck"];
     else if (!facts.has_leader) [style, state] = ["critical", "No leader"];
     else if (diagnosis.findings.some((found) => found.check === "no-quorum")) [style, state] = ["critical", "No quorum"];
     const role = facts?.is_leader ? "Leader" : member.is_learner ? "Learner" : facts ? "Follower" : "Voter";

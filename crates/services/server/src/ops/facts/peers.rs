@@ -7,12 +7,16 @@ use address::Url;
 use automation::origin::Conflict;
 use diagnosis::{Facts, Link, PeerFacts, RestoreConflict, UnknownPeer};
 use futures_util::future::join_all;
-use http::StatusCode;
+use http::{HeaderName, HeaderValue, StatusCode};
 use ids::MemberId;
+use peer::{CallError, Question};
 
 use crate::ops::peer_status;
 use crate::state::Server;
 
+const PROBE_PATH: &str = "/raft/probing";
+/// Size of the padding in a large probe: more than a jumbo frame.
+const PADDING_BYTES: usize = 10_000;
 /// Time for the probes of one member.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Probes are reused for this long, which also limits how many a stranger can cause.
@@ -92,7 +96,7 @@ async fn link(server: &Server, member: &machine::Member) -> Link {
     let to = MemberId(member.id).to_string();
     match best.unwrap_or_else(|| Err("it has no peer URL".to_owned())) {
         Err(error) => Link { to, error: Some(error), ..Link::default() },
-        Ok(Probe { rtt, clock_ahead_seconds }) => {
+        Ok(Probe { rtt, clock_ahead_seconds, loses_large_packets }) => {
             // Any process may respond to a probe, but only this member gets a raft connection.
             let is_up = server.peers.active_since(member.id).is_some();
             let error = "a process responds at its peer URL without a raft connection; it may belong to another cluster";
@@ -100,7 +104,15 @@ async fn link(server: &Server, member: &machine::Member) -> Link {
             let restore_conflict =
                 if is_up { None } else { Box::pin(restore_conflict(server, member)).await };
             let rtt_seconds = Some(rtt.as_secs_f64());
-            Link { to, is_up, rtt_seconds, error, clock_ahead_seconds, restore_conflict }
+            Link {
+                to,
+                is_up,
+                rtt_seconds,
+                error,
+                clock_ahead_seconds,
+                loses_large_packets,
+                restore_conflict,
+            }
         }
     }
 }
@@ -121,20 +133,38 @@ async fn restore_conflict(server: &Server, member: &machine::Member) -> Option<R
 struct Probe {
     rtt: Duration,
     clock_ahead_seconds: Option<f64>,
+    loses_large_packets: bool,
+}
+
+/// Probes a peer URL with small requests and with a large one. A path with a wrong MTU passes heartbeats, and loses entries.
+async fn probe(server: &Server, url: &str) -> Result<Probe, String> {
+    let padding =
+        HeaderValue::from_bytes(&[b'x'; PADDING_BYTES]).expect("letters are valid in a header");
+    let large =
+        Question::get(PROBE_PATH).with_header(HeaderName::from_static("x-padding"), padding);
+    let (small, large) = tokio::join!(
+        time_probes(server, url),
+        server.peers.client().call(url, large, PROBE_TIMEOUT)
+    );
+    let small = small?;
+    // Any response shows that the request has arrived. On a very slow link, a timeout shows nothing.
+    let is_lost = matches!(large, Err(CallError::TimedOut(_))) && small.rtt < PROBE_TIMEOUT / 8;
+    Ok(Probe { loses_large_packets: is_lost, ..small })
 }
 
 /// Probes a peer URL twice, because the first request may include a handshake.
-async fn probe(server: &Server, url: &str) -> Result<Probe, String> {
+async fn time_probes(server: &Server, url: &str) -> Result<Probe, String> {
     let once = async |limit| {
         let begun = Instant::now();
-        let response = server.peers.client().get(url, "/raft/probing", limit).await;
+        let response = server.peers.client().get(url, PROBE_PATH, limit).await;
         let response = response.map_err(|error| error.to_string())?;
         if !response.status.is_success() {
             return Err(format!("its peer URL responds with {}", response.status));
         }
         let (rtt, now) = (begun.elapsed(), UNIX_EPOCH.elapsed().unwrap_or_default());
         let ahead = |theirs: Duration| (theirs + rtt / 2).as_secs_f64() - now.as_secs_f64();
-        Ok(Probe { rtt, clock_ahead_seconds: peer::answers::probed(&response.body).map(ahead) })
+        let clock_ahead_seconds = peer::answers::probed(&response.body).map(ahead);
+        Ok(Probe { rtt, clock_ahead_seconds, loses_large_packets: false })
     };
     let first = once(PROBE_TIMEOUT).await?;
     Ok(once(first.rtt).await.unwrap_or(first))

@@ -172,6 +172,7 @@ async fn member_promote_is_forwarded_again_after_a_change_of_leader() {
         commit: LogIndex::ZERO,
         context: bytes::Bytes::new(),
         fences: false,
+        leader_commit: LogIndex::ZERO,
     };
     let heartbeat = raft::Message { to, from, term: raft::Term(9), body };
     server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);
@@ -260,6 +261,7 @@ async fn follow(server: &Server, leader: NodeId) {
         commit: LogIndex::ZERO,
         context: bytes::Bytes::new(),
         fences: false,
+        leader_commit: LogIndex::ZERO,
     };
     let heartbeat = raft::Message { to, from: leader, term: raft::Term(9), body };
     server.pipeline.node.send_all([raft_driver::Input::Received(heartbeat).into()]);

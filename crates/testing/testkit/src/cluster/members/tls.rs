@@ -22,7 +22,7 @@ const FILES: [(&str, &str); 6] = [
 
 impl Cluster {
     /// Like [`Self::start`], with TLS. Members cannot be added later, because they would have no certificates.
-    pub(crate) async fn start_with_tls(config: Config, etcdutl: &Path) -> Result<Self> {
+    pub async fn start_with_tls(config: Config, etcdutl: &Path) -> Result<Self> {
         let mut cluster = Self::new(config, Environment::default()).await?;
         for node in &mut cluster.nodes {
             for url in [&mut node.client_url, &mut node.listen_peer_url, &mut node.peer_url] {
@@ -61,7 +61,8 @@ impl Cluster {
         Ok(Channel::new(&self.nodes[index].client_url)?.with_tls(connector))
     }
 
-    fn pki(&self) -> PathBuf {
+    /// The folder that `etcdutl pki init` has filled.
+    pub fn pki(&self) -> PathBuf {
         self.config.folder.join("pki")
     }
 }

@@ -1,0 +1,90 @@
+//! Holds a call while the member is out of touch, and hands it back when the member is stuck. [`stages::standing`] has the rules.
+//!
+//! etcd's client takes turns among its endpoints. It repeats a write after `Unavailable` only if the text says that the request was never sent.
+//! So a stuck member responds with that text, and the client's next attempt goes to another member.
+//!
+//! A write is held before its handler starts, and the hold owns the request. A write that has passed is never handed back, whatever
+//! happens to it. A linearizable read is handed back while it waits for its read index.
+//!
+//! Only clients that send `client-api-version` are known to repeat such a call. The writes of other clients wait in
+//! [`RaftNode::propose`](crate::state::RaftNode::propose).
+
+use stages::standing::{HOLD_MIN, Unsent, hold_time};
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::call::Call;
+use super::messages::Request;
+use super::methods::Hold;
+use super::status;
+use crate::observe::metrics::calls::CLIENT_API_VERSION;
+
+/// Returns whether the call's client tries another member after `Unavailable`.
+pub(super) fn client_moves_on(call: &Call) -> bool {
+    call.is_external()
+        && inbound::find_header(call.metadata().as_ref(), CLIENT_API_VERSION).is_some()
+}
+
+/// Holds a request at a member that is not in touch, until the member has shown that it can serve it.
+///
+/// A linearizable read shows that. So a member that only lags serves the request late, and a client with one endpoint does not starve.
+pub(super) async fn hold<R: Request>(call: &Call, request: R) -> Result<R, Status> {
+    if !client_moves_on(call) {
+        return Ok(request);
+    }
+    let server = call.server();
+    let needs_cluster = match call.method().hold {
+        Hold::Never => return Ok(request),
+        Hold::Writes => call.is_write(),
+        Hold::Always => !request.is_serializable(),
+    };
+    let ready = async {
+        if needs_cluster {
+            // If it fails, the handler reports its own error.
+            let _ = server.raft.linearizable().await;
+        }
+        // A token from another member is valid only when this member has applied its login.
+        server.access.identify_ahead(call.credentials()).await;
+    };
+    Ok(unless_handed_back(call, request, ready).await?.0)
+}
+
+/// Waits until the member's state is new enough for a linearizable read.
+pub(super) async fn linearizable<R: Request>(call: &Call, request: R) -> Result<R, Status> {
+    let waiting = call.server().raft.linearizable();
+    let (request, confirmed) = unless_handed_back(call, request, waiting).await?;
+    confirmed.map_err(|refusal| status::of(&refusal))?;
+    Ok(request)
+}
+
+/// Keeps the request until `waiting` completes.
+async fn unless_handed_back<R, T>(
+    call: &Call,
+    request: R,
+    waiting: impl Future<Output = T>,
+) -> Result<(R, T), Status> {
+    let unsent = Unsent::new(request);
+    let due = async {
+        sleep(HOLD_MIN).await;
+        // Boxed, so that other requests do not pay for the size of this future.
+        Box::pin(until_due(call)).await;
+    };
+    tokio::select! {
+        biased;
+        result = waiting => Ok((unsent.release(), result)),
+        () = due => Err(status::of_handed_back(unsent.hand_back())),
+    }
+}
+
+/// Returns when the call is to be handed back.
+async fn until_due(call: &Call) {
+    if !client_moves_on(call) {
+        return std::future::pending().await;
+    }
+    let remaining = call.deadline().map(|deadline| deadline.remaining());
+    let limit = |_, stuck_for| Some(hold_time(stuck_for, remaining));
+    call.server().health.standing.wait_stuck(Instant::from_std(call.received_at()), limit).await;
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,183 @@
+use std::time::Duration;
+
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{
+    AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest, MemberListRequest, PutRequest,
+    RangeRequest, StatusRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+};
+use proto::v3lockpb::LockRequest;
+use rpc::errors::{Error, NOT_SENT};
+use rpc::etcdserverpb::auth_client::AuthClient;
+use rpc::etcdserverpb::cluster_client::ClusterClient;
+use rpc::etcdserverpb::kv_client::KvClient;
+use rpc::etcdserverpb::lease_client::LeaseClient;
+use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
+use rpc::etcdserverpb::watch_client::WatchClient;
+use rpc::v3lockpb::lock_client::LockClient;
+use stages::standing::{Cause, Standing, State};
+use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
+use tonic::{Code, Request};
+
+use super::*;
+use crate::config::Config;
+use crate::grpc::stream_end::stuck_status;
+use crate::http::call_router::CallRouter;
+use crate::member::{Member, unconnected};
+
+/// A request as etcd's client sends it.
+fn of_go<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert(CLIENT_API_VERSION, "3.7".parse().unwrap());
+    request
+}
+
+fn put(key: &'static str) -> PutRequest {
+    PutRequest { key: key.into(), ..PutRequest::default() }
+}
+
+fn watch(key: &'static str) -> WatchRequest {
+    let create = WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
+/// Starts a member that is stuck, because its only peer never runs.
+async fn cut_off(dir: &std::path::Path) -> (Member, CallRouter) {
+    let (heartbeat, election) = (Duration::from_millis(10), Duration::from_millis(100));
+    let config = Config { heartbeat, election, ..unconnected::config(dir) };
+    let (member, routes) = unconnected::start_without_leader(config);
+    let standing = &unconnected::server(&member).health.standing;
+    standing.wait_for(|standing| standing.has_lost_leader).await;
+    assert_eq!(standing.cause(), Some(Cause::CutOff));
+    (member, routes)
+}
+
+/// Makes a sole voter stuck, although it works. Its node loop has no change to report, so this lasts.
+fn pretend_stuck(member: &Member, cause: Cause) {
+    let standing = Standing { state: State::Stuck(cause), ..Standing::default() };
+    unconnected::server(member).health.standing.set(standing);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_member_hands_back_the_calls_that_need_its_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = cut_off(dir.path()).await;
+    let kv = || KvClient::new(routes.clone());
+    let range = || RangeRequest { key: "k".into(), ..RangeRequest::default() };
+    let comparison = TxnRequest {
+        compare: vec![crate::grpc::local_client::created_at("k".into(), 0)],
+        ..TxnRequest::default()
+    };
+    let members = |linearizable| of_go(MemberListRequest { linearizable });
+    let mut cluster = ClusterClient::new(routes.clone());
+    let begun = Instant::now();
+    let results = [
+        kv().put(of_go(put("k"))).await.map(drop),
+        kv().range(of_go(range())).await.map(drop),
+        kv().txn(of_go(comparison)).await.map(drop),
+        LeaseClient::new(routes.clone())
+            .lease_grant(of_go(LeaseGrantRequest::default()))
+            .await
+            .map(drop),
+        AuthClient::new(routes.clone())
+            .authenticate(of_go(AuthenticateRequest::default()))
+            .await
+            .map(drop),
+        LockClient::new(routes.clone()).lock(of_go(LockRequest::default())).await.map(drop),
+        cluster.member_list(members(true)).await.map(drop),
+    ];
+    assert!(begun.elapsed() >= 7 * HOLD_MIN);
+    for status in results.map(Result::unwrap_err) {
+        assert_eq!((status.code(), status.message()), (Code::Unavailable, NOT_SENT));
+    }
+
+    kv().range(of_go(RangeRequest { serializable: true, ..range() })).await.unwrap();
+    cluster.member_list(members(false)).await.unwrap();
+    MaintenanceClient::new(routes.clone()).status(of_go(StatusRequest {})).await.unwrap();
+    // Other libraries would fail the call at once.
+    assert!(timeout(2 * HOLD_MIN, kv().put(put("k"))).await.is_err());
+    assert!(timeout(2 * HOLD_MIN, kv().range(range())).await.is_err());
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_that_requires_a_leader_is_sent_on_until_etcd_would_end_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = cut_off(dir.path()).await;
+    fn with_leader<T>(message: T) -> Request<T> {
+        let mut request = of_go(message);
+        request.metadata_mut().insert("hasleader", "true".parse().unwrap());
+        request
+    }
+    let refusals = async || {
+        let requests = with_leader(tokio_stream::pending::<WatchRequest>());
+        let login = with_leader(AuthenticateRequest::default());
+        let of_stream = WatchClient::new(routes.clone()).watch(requests).await.unwrap_err();
+        let of_login = AuthClient::new(routes.clone()).authenticate(login).await.unwrap_err();
+        [of_stream, of_login].map(|status| status.message().to_owned())
+    };
+    assert_eq!(refusals().await, [Error::NoLeader.message(); 2]);
+    pretend_stuck(&member, Cause::CutOff);
+    assert_eq!(refusals().await, [stuck_status().message(), NOT_SENT]);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_member_serves_what_it_can_and_ends_watches_where_they_can_resume() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+    let requests = tokio_stream::once(watch("quiet")).chain(tokio_stream::pending());
+    let mut events = WatchClient::new(routes.clone()).watch(requests).await.unwrap().into_inner();
+    assert!(events.message().await.unwrap().unwrap().created);
+    let (renew, renewals) = tokio::sync::mpsc::channel(1);
+    let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
+    let mut leases = LeaseClient::new(routes.clone());
+    let mut renewed = leases.lease_keep_alive(renewals).await.unwrap().into_inner();
+    let mut kv = KvClient::new(routes);
+    kv.put(put("other")).await.unwrap();
+
+    pretend_stuck(&member, Cause::StalledDisk);
+    let progress = events.message().await.unwrap().unwrap();
+    assert_eq!((progress.header.unwrap().revision, progress.events.len()), (2, 0));
+    let end = events.message().await.unwrap_err();
+    assert_eq!((end.code(), end.message()), (Code::Unavailable, stuck_status().message()));
+
+    kv.put(of_go(put("k"))).await.unwrap();
+    let id =
+        leases.lease_grant(of_go(LeaseGrantRequest { id: 0, ttl: 60 })).await.unwrap().get_ref().id;
+    renew.send(LeaseKeepAliveRequest { id }).await.unwrap();
+    assert_eq!(renewed.message().await.unwrap().unwrap().ttl, 60);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_member_ends_a_keep_alive_stream_whose_renewal_has_no_response() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = cut_off(dir.path()).await;
+    let renewals = tokio_stream::once(LeaseKeepAliveRequest { id: 7 });
+    let mut renewed = LeaseClient::new(routes).lease_keep_alive(renewals).await.unwrap();
+    let end = renewed.get_mut().message().await.unwrap_err();
+    assert_eq!(end.message(), stuck_status().message());
+    member.stop().await;
+}
+
+/// The Go client logs in at another member before each new stream.
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_member_does_not_call_a_token_invalid_whose_login_it_lacks() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+    unconnected::guard(&routes, &[]).await;
+    pretend_stuck(&member, Cause::SlowLink);
+    fn with_new_token<T>(message: T) -> Request<T> {
+        let mut request = of_go(message);
+        request.metadata_mut().insert("token", "abcdefghijklmnop.1000".parse().unwrap());
+        request
+    }
+    let requests = with_new_token(tokio_stream::once(watch("k")));
+    let end = WatchClient::new(routes.clone()).watch(requests).await.unwrap_err();
+    assert_eq!(end.message(), stuck_status().message());
+    let range = RangeRequest { key: "k".into(), serializable: true, ..RangeRequest::default() };
+    let refusal = KvClient::new(routes).range(with_new_token(range)).await.unwrap_err();
+    assert_eq!(refusal.message(), NOT_SENT);
+    member.stop().await;
+}

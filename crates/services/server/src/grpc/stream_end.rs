@@ -1,0 +1,122 @@
+//! The reasons for which a member ends its streams. Each function completes with the status when its reason holds.
+//!
+//! | Reason | Ends |
+//! | --- | --- |
+//! | [`quarantined`] | watch and keep-alive streams, at once |
+//! | [`stuck`] | watch streams, after their watchers are told where to resume; the observers of an election |
+//! | [`renewal_is_overdue`] | a keep-alive stream. A stuck member that still hears its leader can renew leases, and keeps these streams |
+//! | [`leader_lost`] | all streams whose client requires a leader |
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use stages::standing::{Cause, HOLD_MIN, stream_time};
+use tokio::time::{Instant, sleep};
+use tokio_stream::Stream;
+use tonic::Status;
+
+use super::call::Call;
+use crate::pipeline::health::QUARANTINED;
+use crate::state::Server;
+
+/// Returns the status with which a stuck member ends a stream. Clients resume after `Unavailable`, unless its text is `no leader`.
+pub(super) fn stuck_status() -> Status {
+    Status::unavailable("etcdserver: member cannot keep up with its cluster; use another member")
+}
+
+pub(super) fn quarantined(server: &Server) -> impl Future<Output = Status> + Send + Sync + use<> {
+    let quarantined = server.health.quarantined.wait_for(true);
+    async {
+        quarantined.await;
+        Status::unavailable(QUARANTINED)
+    }
+}
+
+/// A new stream is served for a moment, so a client that has no better member gets what this member has.
+///
+/// The watch of a waiting lock call ends only for a stalled disk. A member that is cut off could not take the call's key out of the queue.
+pub(super) fn stuck(call: &Call) -> impl Future<Output = Status> + Send + Sync + use<> {
+    let (server, begun) = (Arc::clone(call.server()), Instant::now());
+    let is_internal = call.services().is_internal();
+    async move {
+        let limit = |cause, stuck_for| {
+            (!is_internal || cause == Cause::StalledDisk).then(|| stream_time(stuck_for))
+        };
+        server.health.standing.wait_stuck(begun, limit).await;
+        stuck_status()
+    }
+}
+
+/// For a renewal that begins now. A member that is not cut off may still get the leader's response, so it waits longer.
+pub(super) async fn renewal_is_overdue(server: &Server) -> Status {
+    let begun = Instant::now();
+    sleep(HOLD_MIN).await;
+    let limit =
+        |cause, _| Some(if cause == Cause::CutOff { HOLD_MIN } else { server.config.election });
+    // Boxed, so that other renewals do not pay for the size of this future.
+    Box::pin(server.health.standing.wait_stuck(begun, limit)).await;
+    stuck_status()
+}
+
+/// Never completes unless the call requires a leader. etcd has a different status `end` for each kind of stream.
+pub(super) fn leader_lost(
+    call: &Call,
+    end: Status,
+) -> impl Future<Output = Status> + Send + Sync + use<> {
+    let server = call.requires_leader().then(|| Arc::clone(call.server()));
+    async move {
+        let Some(server) = server else { return std::future::pending().await };
+        server.health.standing.wait_for(|standing| standing.has_lost_leader).await;
+        end
+    }
+}
+
+/// The end of one stream.
+pub(super) struct Guard(Pin<Box<dyn Future<Output = Status> + Send + Sync>>);
+
+impl Guard {
+    pub(super) fn new(end: impl Future<Output = Status> + Send + Sync + 'static) -> Self {
+        Self(Box::pin(end))
+    }
+
+    /// Returns the status that ends the stream, if it must end. Do not call it again after that.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Status> {
+        self.0.as_mut().poll(context)
+    }
+
+    /// Wraps a stream so that it ends after its first error, and when it has no response ready and must end.
+    pub(super) fn over<S>(self, responses: S) -> Guarded<S> {
+        Guarded { responses: Some(Box::pin(responses)), guard: self }
+    }
+}
+
+impl fmt::Debug for Guard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Guard")
+    }
+}
+
+/// See [`Guard::over`].
+pub(super) struct Guarded<S> {
+    /// `None` once the stream has ended.
+    responses: Option<Pin<Box<S>>>,
+    guard: Guard,
+}
+
+impl<T, S: Stream<Item = Result<T, Status>>> Stream for Guarded<S> {
+    type Item = Result<T, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some(responses) = &mut self.responses else { return Poll::Ready(None) };
+        let response = match responses.as_mut().poll_next(context) {
+            Poll::Ready(response) => response,
+            Poll::Pending => Some(Err(ready!(self.guard.poll(context)))),
+        };
+        if !matches!(response, Some(Ok(_))) {
+            self.responses = None;
+        }
+        Poll::Ready(response)
+    }
+}

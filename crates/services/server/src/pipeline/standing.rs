@@ -1,0 +1,85 @@
+//! The member's [`Standing`], as the node loop has last published it. [`stages::standing`] has the rules.
+
+use std::time::Duration;
+
+use locks::atomic::Published;
+use stages::standing::{Cause, Standing, State};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// Requests read the usual case without a lock, and can wait for the others.
+#[derive(Debug, Default)]
+pub(crate) struct SharedStanding {
+    /// Zero while the standing is the default: in touch, and with a leader.
+    is_unusual: Published,
+    /// The standing, and since when the member is stuck.
+    changes: watch::Sender<(Standing, Option<Instant>)>,
+}
+
+impl SharedStanding {
+    /// Publishes a new standing, and logs the beginning and the end of being stuck.
+    pub(crate) fn set(&self, standing: Standing) {
+        let (before, stuck_since) = *self.changes.borrow();
+        let stuck_since = match standing.state {
+            State::Stuck(_) => stuck_since.or_else(|| Some(Instant::now())),
+            State::InTouch | State::OutOfTouch => None,
+        };
+        self.changes.send_replace((standing, stuck_since));
+        self.is_unusual.set((standing != Standing::default()).into());
+        match (before.state, standing.state) {
+            (before, State::Stuck(cause)) if before != standing.state => {
+                tracing::warn!(
+                    cause = cause.name(),
+                    "member is stuck; sending its clients to other members"
+                );
+            }
+            (State::Stuck(_), State::InTouch | State::OutOfTouch) => {
+                tracing::info!("member is no longer stuck");
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn get(&self) -> Standing {
+        if self.is_unusual.get() == 0 { Standing::default() } else { self.changes.borrow().0 }
+    }
+
+    pub(crate) fn is_in_touch(&self) -> bool {
+        self.get().state == State::InTouch
+    }
+
+    /// Returns why the member is stuck, if it is.
+    pub(crate) fn cause(&self) -> Option<Cause> {
+        if let State::Stuck(cause) = self.get().state { Some(cause) } else { None }
+    }
+
+    /// Waits until the standing meets a condition.
+    pub(crate) async fn wait_for(&self, holds: impl Fn(Standing) -> bool) {
+        // Fails only if the sender is dropped, but `self` owns it.
+        let _ = self.changes.subscribe().wait_for(|(standing, _)| holds(*standing)).await;
+    }
+
+    /// Waits until the member is stuck, and the time that `limit` returns has passed since `begun`. `limit` gets the cause, and for how long the
+    /// member had been stuck at `begun`. It returns `None` for a cause that does not count.
+    pub(crate) async fn wait_stuck(
+        &self,
+        begun: Instant,
+        limit: impl Fn(Cause, Duration) -> Option<Duration>,
+    ) {
+        let mut changes = self.changes.subscribe();
+        loop {
+            let limit = match *changes.borrow_and_update() {
+                (Standing { state: State::Stuck(cause), .. }, Some(since)) => {
+                    limit(cause, begun.saturating_duration_since(since))
+                }
+                _ => None,
+            };
+            // The sender is not dropped meanwhile, because `self` owns it.
+            match limit {
+                Some(limit) if begun.elapsed() >= limit => return,
+                Some(limit) => _ = tokio::time::timeout_at(begun + limit, changes.changed()).await,
+                None => _ = changes.changed().await,
+            }
+        }
+    }
+}
