@@ -200,7 +200,11 @@ async fn diagnose_from(
             format!("{endpoint} to {}", found.facts.cluster_id)
         };
         let all: Vec<String> = first.responses().map(describe).collect();
-        let reason = format!("the endpoints belong to different clusters: {}", all.join(", "));
+        let reason = format!(
+            "the endpoints belong to different clusters: {}. If they should be one cluster, it is split: restart no member, and follow \
+             \"The cluster is split\" in /usr/share/retcd/docs/reference/doctor.md",
+            all.join(", ")
+        );
         let diagnosis = diagnose_silence(&cluster, &[], &[reason]);
         return (cluster, diagnosis);
     }

@@ -90,13 +90,13 @@ impl Recovered {
         Self { former_peers, replaced, source, first_revision }
     }
 
-    /// Returns whether the cluster with these members is not whole yet. It is whole with three voters, or with as many as before. The
+    /// Returns whether the cluster with these members is not whole yet. It is whole with as many voters as before. The
     /// machines of the former peers may then be given to other clusters.
     #[must_use]
     pub fn is_open(&self, members: &[Member]) -> bool {
         let names = BTreeSet::from_iter(self.former_peers.iter().map(|(name, _)| name));
         let voters = members.iter().filter(|member| !member.is_learner && !member.name.is_empty());
-        !names.is_empty() && voters.count() <= names.len().min(2)
+        !names.is_empty() && voters.count() <= names.len()
     }
 
     /// Returns whether the cluster has something to lose: a write of its own, or a member that has joined it.

@@ -153,8 +153,9 @@ impl Starter<'_> {
         let is_rival = match own {
             // The machines of the former peers may be reused once the new cluster is whole. But a cluster with the replaced ID, which
             // still lists the recovered member, is the old one for ever.
+            // A member that is past the other's first revision has been recovered too, so its data is not the old data.
             None => {
-                is_named
+                (is_named && (is_replaced || self.revision < theirs.first_revision))
                     || (is_replaced && self.members.iter().any(|member| is(other.peer, member)))
             }
             Some(own) => {

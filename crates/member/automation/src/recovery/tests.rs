@@ -127,7 +127,28 @@ fn record_of_a_whole_cluster_stops_only_the_cluster_that_it_has_replaced() {
         |names| start("a", None, &[peer("b", 4, names, status(false, Some(record("ac"))))]);
     assert_eq!(beside("bc"), Some((4, false)));
     assert_eq!(beside("bcd"), None);
+    // Two of five are still missing.
+    assert!(record("acde").is_open(&members("bcd")));
     assert!(!record("").is_open(&[]));
+}
+
+#[test]
+fn whole_recovered_cluster_gives_way_only_to_its_successor() {
+    let gives_way_to = |record| {
+        let starter = Starter {
+            cluster_id: 5,
+            revision: REVISION_BUMP + 20,
+            has_v2_writes: false,
+            peer_urls: &address("a").1,
+            members: &members("acd"),
+            initial_cluster: &[],
+            recovered: None,
+        };
+        starter.check(&founder(false, record, 0)).is_err()
+    };
+    assert!(!gives_way_to(replacing(3, "ac")));
+    assert!(gives_way_to(replacing(5, "ac")));
+    assert!(gives_way_to(Recovered { first_revision: 2 * REVISION_BUMP, ..record("ac") }));
 }
 
 #[test]
@@ -240,7 +261,7 @@ fn starter_asks_former_and_configured_peers_until_its_cluster_is_whole() {
     assert_eq!(asked("a", "bc", "axy"), "bcxy");
     assert_eq!(asked("ad", "bc", "ax"), "dbc");
     assert_eq!(asked("ad", "b", ""), "d");
-    assert_eq!(asked("ade", "bcfg", "ax"), "de");
+    assert_eq!(asked("ade", "bcfg", "ax"), "debcfg");
 }
 
 #[test]
