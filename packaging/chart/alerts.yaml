@@ -21,7 +21,7 @@ groups:
           runbook: /usr/share/retcd/docs/outage.md
       # A share of the time, because a link that loses large packets makes the state come and go.
       - alert: RetcdMemberStuck
-        expr: sum without (cause) (avg_over_time(retcd_member_stuck{job!="", cause!="stalled-disk"}[2m])) > 0.5
+        expr: sum without (cause) (avg_over_time(retcd_member_stuck{job!="", cause!="stalled-disk"}[2m])) > 0.25
         for: 30s
         labels: { severity: critical }
         annotations:

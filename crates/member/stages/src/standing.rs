@@ -14,11 +14,12 @@
 //! | [`Cause`] | Evidence | Out of touch | Stuck after |
 //! | --- | --- | --- | --- |
 //! | `CutOff` | The leader is silent, or a read index request has no response | yes | 2.5 election timeouts, which is longer than an election |
-//! | `SlowLink` | Committed entries do not arrive, although the WAL is idle | yes | the same |
-//! | `SlowApply` | Committed entries are not applied | no | 7 election timeouts, when requests time out anyway |
+//! | `SlowLink` | No committed entry arrives, although the WAL is idle | yes | the same |
+//! | `SlowLink`, `SlowApply` | Committed entries arrive late, or are applied late | no | a lag of 7 election timeouts, when requests time out anyway |
 //! | `StalledDisk` | [`crate::stall`] | no | at once |
 //!
-//! Slow is not stuck: a member with syncs of two seconds is the best that a client with one endpoint has. The only voter is never stuck.
+//! Slow is not stuck: a member that is three seconds behind is the best that a client with one endpoint has. No attempt of that client
+//! would be held for as long as the lag, so it would starve. The only voter is never stuck.
 //!
 //! A member that is cut off is in touch again when a read index request gets its response. That proves that the leader and a quorum hear
 //! it, which a heartbeat does not. A leader has such a proof on each tick ([`crate::authority`]). A follower asks only when it is in

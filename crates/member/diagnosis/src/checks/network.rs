@@ -1,6 +1,6 @@
 //! Checks of the links between members, their clocks, and their client ports.
 
-use super::Severity::Warning;
+use super::Severity::{Critical, Warning};
 use super::{Check, Cluster, Diagnosis, Member, Problem, span};
 use crate::facts::{Facts, Link};
 
@@ -84,9 +84,13 @@ fn links(cluster: &Cluster, out: &mut Diagnosis) {
             format!("the links of {} are broken", member.label())
         });
         let advice = "Check firewalls, routes, the MTU and peer certificates, in both directions. Then check again";
+        // Heartbeats still pass such a link, so raft does not work around it.
+        let loses_entries = broken
+            .iter()
+            .any(|BadLink { ends: [a, b], .. }| views(a, b).any(|link| link.loses_large_packets));
         out.found(Problem {
             check: Check::BrokenLink,
-            severity: Warning,
+            severity: if loses_entries { Critical } else { Warning },
             member,
             summary,
             evidence,

@@ -82,6 +82,7 @@ fn stuck_member_is_critical_and_is_never_to_be_replaced() {
     };
     assert_eq!((stuck.check, stuck.severity), (Check::StuckMember, Severity::Critical));
     assert!(stuck.evidence.ends_with("its link to b"), "{stuck:?}");
+    assert_eq!(link.severity, Severity::Critical);
     assert!(link.evidence.starts_with("large packets from b to a are lost"), "{link:?}");
     assert!(!format!("{stuck:?}{link:?}").contains("replace"));
 }

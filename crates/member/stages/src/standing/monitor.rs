@@ -9,8 +9,8 @@ use super::{Cause, Standing, State};
 /// Ticks without an expected message after which a member is out of touch. Heartbeats come on each tick, and one may be late.
 const LATE_TICKS: u64 = 3;
 
-/// Election timeouts for which a member may lag behind with applying entries. Requests time out after as many.
-const APPLY_LAG_TIMEOUTS: u64 = 7;
+/// Election timeouts for which a member that makes progress may lag behind. Requests time out after as many.
+const LAG_TIMEOUTS: u64 = 7;
 
 /// Election timeouts without a leader after which the leader counts as lost, as in etcd.
 const LEADERLESS_TIMEOUTS: u64 = 3;
@@ -47,6 +47,8 @@ pub(crate) struct Monitor {
     now: u64,
     /// Counts only the ticks at which the WAL was idle. A leader sends no entries to a member that has not written the earlier ones.
     idle_ticks: u64,
+    /// [`Monitor::idle_ticks`] when a committed entry last arrived.
+    advanced_at_idle: u64,
     /// The last message from a leader, or the last response to a read index request.
     heard_at: u64,
     /// The oldest read index request since the last response.
@@ -121,6 +123,9 @@ impl Monitor {
         if !facts.is_writing {
             self.idle_ticks += u64::from(ticks);
         }
+        if facts.commit > self.facts.commit {
+            self.advanced_at_idle = self.idle_ticks;
+        }
         self.facts = facts;
         if facts.is_sole_voter {
             self.confirmed(facts.commit);
@@ -187,6 +192,7 @@ impl Monitor {
         let first_missing = self.targets.iter().find(|target| target.index > self.facts.commit);
         let missing_ticks =
             first_missing.map_or(0, |target| self.idle_ticks - target.known_at_idle);
+        let halted_ticks = missing_ticks.min(self.idle_ticks - self.advanced_at_idle);
         let unapplied_ticks = self.targets.front().map_or(0, |target| self.now - target.known_at);
 
         if self.facts.is_sole_voter {
@@ -195,11 +201,15 @@ impl Monitor {
             State::Stuck(Cause::StalledDisk)
         } else if cut_off_ticks >= stuck_ticks {
             State::Stuck(Cause::CutOff)
-        } else if missing_ticks >= stuck_ticks {
+        } else if halted_ticks >= stuck_ticks {
             State::Stuck(Cause::SlowLink)
-        } else if unapplied_ticks >= APPLY_LAG_TIMEOUTS * self.election_ticks {
-            State::Stuck(Cause::SlowApply)
-        } else if self.cut_off_since.is_some() || missing_ticks >= self.patience() {
+        } else if unapplied_ticks >= LAG_TIMEOUTS * self.election_ticks {
+            State::Stuck(if missing_ticks >= stuck_ticks {
+                Cause::SlowLink
+            } else {
+                Cause::SlowApply
+            })
+        } else if self.cut_off_since.is_some() || halted_ticks >= self.patience() {
             State::OutOfTouch
         } else {
             State::InTouch

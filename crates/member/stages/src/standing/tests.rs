@@ -90,15 +90,25 @@ fn late_commit_is_only_a_reason_to_ask() {
 }
 
 #[test]
-fn follower_whose_entries_do_not_arrive_is_stuck_until_it_is_near_the_leader() {
+fn follower_whose_entries_do_not_arrive_is_stuck_until_they_do() {
     let (changes, _) = run(&mut follower(), |monitor, tick| {
         monitor.heard_leader(LogIndex(tick));
         // From tick 50 on, it gets four entries on each tick.
         let commit = (4 * tick.saturating_sub(50)).min(tick);
         at(commit, commit)
     });
-    let expected = [(4, OutOfTouch), (26, Stuck(Cause::SlowLink)), (59, OutOfTouch), (66, InTouch)];
+    let expected = [(4, OutOfTouch), (26, Stuck(Cause::SlowLink)), (51, InTouch)];
     assert_eq!(changes, expected);
+}
+
+#[test]
+fn slow_link_is_stuck_only_beyond_the_request_timeout() {
+    let (changes, _) = run(&mut follower(), |monitor, tick| {
+        // It gets one of ten entries.
+        monitor.heard_leader(LogIndex(10 * tick));
+        at(tick, tick)
+    });
+    assert_eq!(changes, [(78, Stuck(Cause::SlowLink))]);
 }
 
 #[test]

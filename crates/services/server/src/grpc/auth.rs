@@ -121,8 +121,11 @@ pub(super) async fn authenticate(
     call: &Call,
     request: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
-    call.server().raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
-    log_in(call.server(), &request).await
+    let login = async {
+        call.server().raft.linearizable().await.map_err(|refusal| status::of(&refusal))?;
+        log_in(call.server(), &request).await
+    };
+    super::hand_back::login(call, login).await
 }
 
 pub(super) async fn user_add(

@@ -25,9 +25,7 @@ pub(super) fn client_moves_on(call: &Call) -> bool {
         && inbound::find_header(call.metadata().as_ref(), CLIENT_API_VERSION).is_some()
 }
 
-/// Holds a request at a member that is not in touch, until the member has shown that it can serve it.
-///
-/// A linearizable read shows that. So a member that only lags serves the request late, and a client with one endpoint does not starve.
+/// Holds a request at a member that is not in touch, until a linearizable read has shown that the member can serve it.
 pub(super) async fn hold<R: Request>(call: &Call, request: R) -> Result<R, Status> {
     if !client_moves_on(call) {
         return Ok(request);
@@ -55,6 +53,15 @@ pub(super) async fn linearizable<R: Request>(call: &Call, request: R) -> Result<
     let (request, confirmed) = unless_handed_back(call, request, waiting).await?;
     confirmed.map_err(|refusal| status::of(&refusal))?;
     Ok(request)
+}
+
+/// Waits for a login, and hands it back at any stage: a second login does no harm. etcd's client logs in for each new stream, and gives up its
+/// watches if that times out.
+pub(super) async fn login<T>(
+    call: &Call,
+    login: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    unless_handed_back(call, (), login).await?.1
 }
 
 /// Keeps the request until `waiting` completes.

@@ -232,7 +232,14 @@ impl Hub {
                     built
                 }
             };
-            if !events.is_empty() && !self.deliver_from_history(slot, events) {
+            let end =
+                matched.partition_point(|number| window.past[*number as usize].row.main <= to);
+            let included =
+                matched[first..end.max(first)].iter().map(|&number| &window.past[number as usize]);
+            let last = included.rev().find(|past| options.wants(past.event.kind));
+            if let Some(last) = last
+                && !self.deliver_from_history(slot, events, last.row.main)
+            {
                 // The queue is full. Leave this watcher where it is, and park the watchers of its stream.
                 self.move_lagging(slot, next);
                 continue;

@@ -768,8 +768,13 @@ impl Hub {
         is_queued
     }
 
-    /// Queues events from history for a lagging watcher, if its stream has room. Returns whether it had.
-    pub(super) fn deliver_from_history(&mut self, slot: u32, events: Arc<Events>) -> bool {
+    /// Queues events from history for a lagging watcher, if its stream has room. Returns whether it had. `last` is the revision of the last event.
+    pub(super) fn deliver_from_history(
+        &mut self,
+        slot: u32,
+        events: Arc<Events>,
+        last: i64,
+    ) -> bool {
         let Some(watcher) = self.watchers[slot as usize].as_mut() else { return false };
         let count = events.len() as u64;
         let is_queued = Self::deliver(
@@ -781,6 +786,7 @@ impl Hub {
             events,
         );
         if is_queued {
+            watcher.told = last;
             self.stats.events += count;
         }
         is_queued

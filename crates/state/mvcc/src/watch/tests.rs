@@ -469,6 +469,23 @@ fn watch_resume_points_go_to_the_watchers_that_a_compaction_may_have_passed() {
     assert_eq!(resume_points(i64::MAX), ["0 r4 progress", "1 r4 progress"]);
 }
 
+/// Old clients resume at the revision of a progress message, and would get its event again.
+#[test]
+fn watch_resume_point_never_repeats_the_revision_of_an_event_from_history() {
+    let mut test = TestHub::new();
+    let stream = test.stream();
+    for change in ["+earlier", "+last"] {
+        test.write(&[change]);
+    }
+    for key in ["earlier", "last"] {
+        test.create(stream, watch_from(key, 1));
+    }
+    test.catch_up();
+    test.drain(stream);
+    test.hub.send_resume_points(stream, i64::MAX);
+    assert_eq!(test.drain(stream), ["0 r3 progress"]);
+}
+
 #[test]
 fn watch_stream_ends_after_resume_points_that_skip_no_event() {
     let mut test = TestHub::with(Limits { queue_messages: 1, ..Limits::default() });

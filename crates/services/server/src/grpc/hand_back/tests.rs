@@ -161,6 +161,19 @@ async fn stuck_member_ends_a_keep_alive_stream_whose_renewal_has_no_response() {
     member.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn login_is_handed_back_although_it_has_passed_the_hold() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = cut_off(dir.path()).await;
+    unconnected::server(&member).health.standing.set(Standing::default());
+    let mut auth = AuthClient::new(routes);
+    let mut login = std::pin::pin!(auth.authenticate(of_go(AuthenticateRequest::default())));
+    assert!(timeout(HOLD_MIN, &mut login).await.is_err());
+    pretend_stuck(&member, Cause::CutOff);
+    assert_eq!(login.await.unwrap_err().message(), NOT_SENT);
+    member.stop().await;
+}
+
 /// The Go client logs in at another member before each new stream.
 #[tokio::test(flavor = "multi_thread")]
 async fn stuck_member_does_not_call_a_token_invalid_whose_login_it_lacks() {

@@ -4,7 +4,8 @@
 /**
  * @typedef {{ check: string, severity: string, summary: string, evidence: string, advice: string, command: string, page: string, member: string | null }} Finding
  * @typedef {{ interval_seconds: number, age_seconds: number | null, bytes: number, failures: number, log_lag_seconds: number | null }} Backups
- * @typedef {{ version: string, is_leader: boolean, has_leader: boolean, commit_index: number, applied_index: number, db_bytes: number,
+ * @typedef {{ version: string, is_leader: boolean, has_leader: boolean, stuck: object | null, stalled: string | null,
+ *   commit_index: number, applied_index: number, db_bytes: number,
  *   wal_fsync: { count: number, p99_seconds: number } | null, links: { to: string, is_up: boolean }[], backups: Backups | null,
  *   settings: Record<string, string> }} Facts
  * @typedef {{ id: string, name: string, is_learner: boolean, facts: Facts | null }} Member
@@ -122,7 +123,7 @@ function renderMembers({ id, members, diagnosis }) {
     const isReached = members.some((other) => other.facts?.links.some((link) => link.to === member.id && link.is_up));
     let [style, state] = finding ? [finding.severity, "Needs attention"] : ["ok", "Healthy"];
     if (!facts) [style, state] = isReached ? ["", "Not checked"] : ["critical", "Down"];
-    else if (finding?.check === "stuck-member") [style, state] = ["critical", "Stuck"];
+    else if (facts.stuck && !facts.stalled) [style, state] = ["critical", "Stuck"];
     else if (!facts.has_leader) [style, state] = ["critical", "No leader"];
     else if (diagnosis.findings.some((found) => found.check === "no-quorum")) [style, state] = ["critical", "No quorum"];
     const role = facts?.is_leader ? "Leader" : member.is_learner ? "Learner" : facts ? "Follower" : "Voter";

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use diagnosis::{Cluster, Member, diagnose};
+use diagnosis::{Check, Cluster, Diagnosis, Member, diagnose};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
@@ -105,11 +105,24 @@ async fn status(
     let cluster = cluster(server).await;
     Ok(json!({
         "id": server.local.member_id.to_string(),
-        "diagnosis": diagnose(&cluster),
+        "diagnosis": diagnose_from_here(&cluster),
         "members": cluster.members,
         "usage": usage,
         "history": server.history.points(&facts::sample(server)),
     }))
+}
+
+/// From one member, a broken link looks like a lost member or a lost quorum. So the page advises no replacement and no recovery.
+fn diagnose_from_here(cluster: &Cluster) -> Diagnosis {
+    let mut diagnosis = diagnose(cluster);
+    for finding in &mut diagnosis.findings {
+        if [Check::MemberDown, Check::NoQuorum].contains(&finding.check) {
+            "This page has only this member's view, in which a broken link looks the same. Ask all members"
+                .clone_into(&mut finding.advice);
+            "etcdctl doctor".clone_into(&mut finding.command);
+        }
+    }
+    diagnosis
 }
 
 async fn cluster(server: &Arc<Server>) -> Cluster {
