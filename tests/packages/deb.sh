@@ -77,7 +77,7 @@ deb_upgrade() {
     [ "$(on ls /var/lib/etcd)" = relative ] || fail "the member does not use its data directory"
 
     on etcd --version | tee "$root/said"
-    [[ $version == *-retcd"$(sed -n 's/\.0$//; s/^retcd Version: //p' "$root/said")" ]] || fail "etcd is not of the version $version"
+    [[ $version == *-retcd"$(sed -n 's/\.0$//; s/^retcd release: //p' "$root/said")" ]] || fail "etcd is not of the version $version"
     commit=$(sed -n 's/^Git SHA: //p' "$root/said")
     [ ! -e "$repository/.git" ] || git -C "$repository" cat-file -e "$commit^{commit}" || fail "etcd names no commit of this repository"
 }

@@ -23,7 +23,7 @@ fn command() -> Command {
 fn commit() -> String {
     let output = command().arg("--version").timed_output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.ends_with(&format!("\nretcd Version: {VERSION}\n")), "{text}");
+    assert!(text.ends_with(&format!("\nretcd release: {VERSION}\n")), "{text}");
     text.lines().nth(1).unwrap().strip_prefix("Git SHA: ").unwrap().to_owned()
 }
 

@@ -23,7 +23,11 @@ pub(super) fn identify(runs: &Runs, user: Owner) -> Program {
     match runs {
         Runs::Binary(path) => match find(path).and_then(|path| ask_version(&path, user)) {
             Some(output) if output.starts_with("etcd Version") => {
-                let version = output.lines().find_map(|line| line.strip_prefix("retcd Version: "));
+                // The second label is that of 0.5.0.
+                let labels = ["retcd release: ", "retcd Version: "];
+                let version = output
+                    .lines()
+                    .find_map(|line| labels.iter().find_map(|label| line.strip_prefix(label)));
                 version.and_then(of_release).unwrap_or(Program::IgnoresGuard)
             }
             Some(_) | None => Program::Unknown,

@@ -28,11 +28,11 @@ pub fn commit() -> &'static str {
 }
 
 /// Returns the output of `etcd --version`: the four lines of etcd, which scripts read, then our own version. `emulated` is
-/// the version of new clusters.
+/// the version of new clusters. Installers search for `etcd Version`, so our line must not contain that.
 #[must_use]
 pub fn banner(emulated: Version) -> String {
     format!(
-        "etcd Version: {emulated}\nGit SHA: {}\nGo Version: none (retcd is written in Rust)\nGo OS/Arch: {}/{}\nretcd Version: {OWN}\n",
+        "etcd Version: {emulated}\nGit SHA: {}\nGo Version: none (retcd is written in Rust)\nGo OS/Arch: {}/{}\nretcd release: {OWN}\n",
         commit(),
         std::env::consts::OS,
         go_arch(),

@@ -93,6 +93,8 @@ where
     });
     let mut connection = pin!(
         http1::Builder::new()
+            // As Go writes them. Hand-written clients search for `Content-Length` or `X-Etcd-Index`.
+            .title_case_headers(true)
             .header_read_timeout(None)
             .half_close(true)
             .serve_connection(TokioIo::new(socket), service)

@@ -29,6 +29,7 @@ mod metrics;
 mod operations;
 mod planned_operations;
 mod point_in_time;
+mod raw_responses;
 mod recover;
 mod released;
 mod removal;

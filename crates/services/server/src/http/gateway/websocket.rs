@@ -12,7 +12,7 @@
 //! the token as a subprotocol (`Sec-WebSocket-Protocol: Bearer, token`) or as a cookie (`token`).
 //!
 //! A connection buffers a single message in each direction: the next message is read when the call has taken the previous one,
-//! and the next response is requested when the previous one is sent. A long response is sent in fragments.
+//! and the next response is requested when the previous one is sent. Only a very long response is sent in fragments.
 //!
 //! Upstream: github.com/tmc/grpc-websocket-proxy (v0.0.0-20201229170055) as configured by etcd 3.5 and later. Differs:
 //! messages have a size limit (there they have none), text that is not UTF-8 is refused, and a call with a single request is
@@ -54,8 +54,9 @@ const ACCEPT_SALT: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 const KEY_BYTES: usize = 16;
 /// Most messages from clients are shorter. A longer message gets its own buffer.
 const READ_BUFFER_BYTES: usize = 4 * 1024;
-/// A longer line is sent in fragments, because the write buffer of a WebSocket never shrinks.
-const FRAGMENT_BYTES: usize = 64 * 1024;
+/// A longer line is sent in fragments, which bounds the memory of a client that stops reading. etcd sends each line as one frame, and
+/// hand-written clients rely on that. This is twice an event with the largest value and its previous value, by default.
+const FRAGMENT_BYTES: usize = 8 << 20;
 /// Time to send a close frame and to shut down, as in gorilla/websocket.
 const CLOSE_LIMIT: Duration = Duration::from_secs(1);
 /// Name of the subprotocol, and prefix of a token.

@@ -40,8 +40,8 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> WebSocketStream<S> {
     let head = ask(&mut connection, &request(path, more)).await;
     assert!(head.starts_with("HTTP/1.1 101 Switching Protocols\r\n"), "{head}");
-    assert!(head.contains(&format!("sec-websocket-accept: {ACCEPT}\r\n")), "{head}");
-    assert_eq!(head.contains("sec-websocket-protocol: Bearer\r\n"), more.contains("Bearer"));
+    assert!(head.contains(&format!("Sec-Websocket-Accept: {ACCEPT}\r\n")), "{head}");
+    assert_eq!(head.contains("Sec-Websocket-Protocol: Bearer\r\n"), more.contains("Bearer"));
     // As in etcd, CORS headers are missing: browsers ignore them on WebSockets.
     assert!(!head.contains("access-control"), "{head}");
     WebSocketStream::from_raw_socket(connection, Role::Client, None).await
@@ -180,7 +180,7 @@ async fn websocket_invalid_handshakes_are_refused() {
         let mut connection = server.connect().await;
         let head = ask(&mut connection, &bad).await;
         assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{bad}: {head}");
-        assert!(head.contains("sec-websocket-version: 13\r\n"), "{bad}: {head}");
+        assert!(head.contains("Sec-Websocket-Version: 13\r\n"), "{bad}: {head}");
     }
     // Outside the gateway, or with half of the headers missing, it is handled like any other request.
     for (path, change, status) in
@@ -249,7 +249,7 @@ async fn websocket_invalid_frames_are_refused() {
 async fn long_response_arrives_as_one_websocket_message() {
     let _watchdog = testenv::watchdog();
     let server = TestServer::start(|_| {}).await;
-    let value = "abcd".repeat(FRAGMENT_BYTES * 2);
+    let value = "abcd".repeat(400_000);
     let mut put = open(server.connect().await, "/v3/kv/put", "").await;
     say(&mut put, &json!({ "key": FOO, "value": value })).await;
     hear(&mut put).await.unwrap();
@@ -260,5 +260,19 @@ async fn long_response_arrives_as_one_websocket_message() {
     say(&mut watch, &json!({ "create_request": { "key": FOO, "start_revision": 1 } })).await;
     assert_eq!(hear(&mut watch).await.unwrap()["result"]["created"], true);
     assert!(hear(&mut watch).await.unwrap()["result"]["events"][0]["kv"]["value"] == value);
+
+    // Some clients take each frame for a message.
+    let mut range = open(server.connect().await, "/v3/kv/range", "").await;
+    say(&mut range, &json!({ "key": FOO })).await;
+    let final_text_frame = 0x81;
+    assert_eq!(range.get_mut().read_u8().await.unwrap(), final_text_frame);
+
+    // This response is longer than a frame.
+    let reads = vec![json!({ "request_range": { "key": FOO } }); FRAGMENT_BYTES / value.len() + 1];
+    let mut txn = open(server.connect().await, "/v3/kv/txn", "").await;
+    say(&mut txn, &json!({ "success": reads })).await;
+    assert!(
+        hear(&mut txn).await.unwrap()["responses"][5]["response_range"]["kvs"][0]["value"] == value
+    );
     server.stop().await;
 }
