@@ -20,7 +20,9 @@ pub fn parse<'s>(root: &'s Command, arguments: &[OsString]) -> Result<Invocation
 
 /// Answers the call of a completion script; `None` if the arguments are a command line.
 pub(crate) fn complete(root: &Command, arguments: &[OsString]) -> Option<String> {
-    cmdline::completion::answer(root, &common(), arguments)
+    cmdline::completion::answer(root, &common(), arguments, &|before, typed| {
+        crate::complete::operands(&parse(root, before).ok()?, typed)
+    })
 }
 
 /// The flags that all commands have.

@@ -5,18 +5,21 @@
 
 pub(crate) mod alarm;
 pub(crate) mod auth;
+mod bulk;
 pub(crate) mod changes;
 pub(crate) mod check;
 mod compare_hashes;
 pub(crate) mod concurrency;
 pub(crate) mod config;
 pub(crate) mod defrag;
+pub(crate) mod del;
 pub(crate) mod doctor;
 pub(crate) mod downgrade;
 pub(crate) mod endpoint;
 mod errors;
 pub(crate) mod kv;
 pub(crate) mod lease;
+pub(crate) mod ls;
 pub(crate) mod make_mirror;
 pub(crate) mod member;
 pub(crate) mod move_leader;
@@ -26,6 +29,7 @@ pub(crate) mod selection;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_create;
 pub(crate) mod top;
+pub(crate) mod transfer;
 pub(crate) mod txn;
 pub(crate) mod watch;
 
@@ -38,10 +42,11 @@ use cmdline::{Action, Command, completion};
 
 use crate::command_line::Invocation;
 use crate::globals::Globals;
-use crate::help;
 use crate::output::{self, Answer, Format, Style};
+use crate::password::Prompt;
 use crate::terminal;
 use crate::{Exit, Failure};
+use crate::{help, hint};
 
 type Outcome = Result<(), Failure>;
 
@@ -100,23 +105,28 @@ where
     F: FnOnce(Globals) -> U,
     U: Future<Output = Outcome>,
 {
-    let globals = Globals::read(invocation)?;
-    let hint = globals.environment_hint();
-    let outcome = block_on(Box::pin(command(globals)));
-    // A member that has refused the request was reached.
-    if let (Err(failure), Some(hint)) = (&outcome, hint)
-        && failure
-            .text
-            .as_ref()
-            .is_none_or(|text| text.contains("deadline exceeded") || text.contains("connect"))
-    {
-        terminal::error_line(&hint);
+    run_with(invocation, Prompt::Output, command)
+}
+
+/// Like [`run`], for a command that needs a standard stream for its data.
+fn run_with<F, U>(invocation: &Invocation<'_>, prompt: Prompt, command: F) -> Outcome
+where
+    F: FnOnce(Globals) -> U,
+    U: Future<Output = Outcome>,
+{
+    let globals = Globals::read(invocation, prompt)?;
+    let outcome = block_on(Box::pin(command(globals.clone())));
+    // The hints come first, because scripts expect etcd's error in the last line.
+    if let Err(failure) = &outcome {
+        for hint in hint::explain(invocation, &globals, failure) {
+            terminal::error_line(&format!("Hint: {hint}"));
+        }
     }
     outcome
 }
 
 /// Uses two threads, since the terminal may block one of them. The future is boxed, so that the runtime's code is compiled once.
-fn block_on(calls: Pin<Box<dyn Future<Output = Outcome> + '_>>) -> Outcome {
+pub(crate) fn block_on(calls: Pin<Box<dyn Future<Output = Outcome> + '_>>) -> Outcome {
     // tokio would panic instead.
     if let Err(error) = std::thread::Builder::new().spawn(|| ()) {
         return Err(Failure::error(format!(
@@ -138,7 +148,7 @@ fn block_on(calls: Pin<Box<dyn Future<Output = Outcome> + '_>>) -> Outcome {
 fn show(answer: Answer<'_>, style: Style) -> Outcome {
     let rendered = output::render(answer, style)?;
     terminal::err(&rendered.err);
-    terminal::out(&rendered.out);
+    terminal::out_shown(&rendered.out);
     Ok(())
 }
 

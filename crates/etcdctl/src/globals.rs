@@ -1,6 +1,6 @@
 //! Global flags and their environment variables, and the client that they configure.
 //!
-//! The flag `--some-name` may also be given as `ETCDCTL_SOME_NAME`. Giving both is an error, an unknown `ETCDCTL_` variable
+//! The flag `--some-name` may also be given as `ETCDCTL_SOME_NAME`. The flag overrides its variable, an unknown `ETCDCTL_` variable
 //! gets a warning, and a value that does not parse is an error. The `endpoint` commands also read `ETCDCTL_CLUSTER`.
 //!
 //! `--command-timeout` limits a command as a whole, however many calls it makes. `defrag` has that time for each member, and
@@ -27,8 +27,10 @@ use gotext::strconv;
 use tokio::time::Instant;
 
 use crate::command_line::Invocation;
+use crate::hint::Connections;
 use crate::log::{self, Line};
 use crate::output::{Format, Style};
+use crate::password::Prompt;
 use crate::spec::GLOBAL;
 use crate::terminal;
 use crate::{Exit, Failure};
@@ -81,6 +83,8 @@ pub struct Globals {
     response_bytes_max: Option<usize>,
     /// These settings, for printed commands.
     pub(crate) connection: diagnosis::Connection,
+    /// The states of the connections of all clients.
+    pub(crate) connections: Arc<Connections>,
     /// Whether to show connections.
     debug: bool,
 }
@@ -96,10 +100,17 @@ impl Globals {
         let has_settings =
             !self.has_default_endpoint || self.tls.has_pair() || self.tls.trusted_ca.is_some();
         (!has_settings && std::path::Path::new(MEMBER_ENVIRONMENT).exists()).then(|| {
-            format!(
-                "Hint: this member needs certificates. As root, first run: . {MEMBER_ENVIRONMENT}"
-            )
+            format!("this member needs certificates. As root, first run: . {MEMBER_ENVIRONMENT}")
         })
+    }
+
+    /// Returns the name of the user, from `--user` or from the certificate.
+    pub(crate) fn user_name(&self) -> Option<String> {
+        match &self.user {
+            Some((name, _)) => Some(name.clone()),
+            None if self.token.is_some() => None,
+            None => tls::common_name(&self.tls.pair.as_ref()?.certificate).ok()?,
+        }
     }
 
     /// Reads only the output format, for a command that does not connect, and so needs no certificate or password.
@@ -111,7 +122,7 @@ impl Globals {
     }
 
     /// Reads flags and environment. Problems with the latter are printed on standard error.
-    pub fn read(invocation: &Invocation<'_>) -> Result<Self, Failure> {
+    pub(crate) fn read(invocation: &Invocation<'_>, prompt: Prompt) -> Result<Self, Failure> {
         let flags = &invocation.flags;
         let environment = Environment::of_process();
         environment.verify(invocation)?;
@@ -120,7 +131,9 @@ impl Globals {
         if debug {
             values.dump();
         }
-        let domain = values.text("discovery-srv");
+        // A flag overrides a variable, also one that names the cluster in another way.
+        let is_overridden = flags.is_given("endpoints") && !flags.is_given("discovery-srv");
+        let domain = if is_overridden { String::new() } else { values.text("discovery-srv") };
         let takes_insecure = values.bool("insecure-discovery");
         let mut endpoints = if domain.is_empty() {
             Vec::new()
@@ -133,7 +146,7 @@ impl Globals {
         }
         let (tls, tls_needs_scheme) = tls(&values, &endpoints)?;
         let token = Some(values.text("auth-jwt-token")).filter(|token| !token.is_empty());
-        let user = if token.is_some() { None } else { user(&values, &endpoints)? };
+        let user = if token.is_some() { None } else { user(&values, &endpoints, prompt)? };
         let (request_bytes_max, response_bytes_max) = size_limits(&values)?;
         let format = Format::parse(&values.text("write-out"))?;
         let command_timeout = values.duration("command-timeout");
@@ -156,6 +169,7 @@ impl Globals {
             token,
             request_bytes_max,
             response_bytes_max,
+            connections: Arc::default(),
             debug,
         })
     }
@@ -234,6 +248,7 @@ impl Globals {
     fn options(&self, deadline: Option<Instant>, logger: &'static str) -> Options {
         let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         let default = Options::default();
+        let (debug, connections) = (self.debug, Arc::clone(&self.connections));
         Options {
             tls: Some(self.tls.clone()),
             tls_needs_scheme: self.tls_needs_scheme,
@@ -248,7 +263,12 @@ impl Globals {
             observer: Some(Arc::new(move |attempt: &FailedAttempt<'_>| {
                 log_attempt(logger, attempt)
             })),
-            connection_observer: self.debug.then(|| Arc::new(log::connection) as _),
+            connection_observer: Some(Arc::new(move |address, event| {
+                if debug {
+                    log::connection(address, event);
+                }
+                connections.record(address, event);
+            })),
             ..default
         }
     }
@@ -328,6 +348,10 @@ fn is_of(invocation: &Invocation<'_>, name: &str) -> bool {
 }
 
 fn log_attempt(logger: &str, attempt: &FailedAttempt<'_>) {
+    // A person gets the error, and a hint.
+    if terminal::errors_are_seen() {
+        return;
+    }
     // Go prints the client's memory address here. A fixed one is as useful.
     let target = format!("etcd-endpoints://0x0/{}", attempt.target);
     let peer = match &attempt.connection {
@@ -380,14 +404,6 @@ impl Environment {
             known.extend([WATCH_KEY.to_owned(), WATCH_RANGE_END.to_owned()]);
         }
         for (name, value) in &self.variables {
-            let shadowed =
-                GLOBAL.iter().any(|flag| variable(flag.name) == *name && flags.is_given(flag.name));
-            if shadowed {
-                Line::new("fatal", None, "etcdctl/globals.rs", SHADOWED)
-                    .text("environment-variable", name)
-                    .print();
-                return Err(Failure::silent(Exit::Error));
-            }
             if !known.contains(name) || value.is_empty() {
                 Line::new("warn", None, "etcdctl/globals.rs", "unrecognized environment variable")
                     .text("environment-variable", &format!("{name}={value}"))
@@ -397,7 +413,8 @@ impl Environment {
         if is_of(invocation, "endpoint") && !flags.is_given("cluster") {
             self.check_value(&cmdline::flag("cluster", Kind::Bool, "false", ""))?;
         }
-        GLOBAL.iter().try_for_each(|flag| self.check_value(flag))
+        let mut in_effect = GLOBAL.iter().filter(|flag| !flags.is_given(flag.name));
+        in_effect.try_for_each(|flag| self.check_value(flag))
     }
 
     /// Refuses a variable that does not parse. etcd uses the default instead, so `ETCDCTL_INSECURE_TRANSPORT=no` connects without TLS.
@@ -421,9 +438,6 @@ fn unquoted(value: &str) -> &str {
     let inner = |quote: char| value.strip_prefix(quote)?.strip_suffix(quote);
     inner('"').or_else(|| inner('\'')).unwrap_or(value)
 }
-
-/// etcd's text, including its unmatched parenthesis.
-const SHADOWED: &str = "conflicting environment variable is shadowed by corresponding command-line flag (either unset environment variable or disable flag))";
 
 fn variable(flag: &str) -> String {
     cmdline::variable(PREFIX, flag)
@@ -555,12 +569,16 @@ fn check_readable(path: &str) -> Result<(), Failure> {
 }
 
 /// Name and password: from the flags, else from an endpoint. Asks for the password if the flags have only the name.
-fn user(values: &Values<'_>, endpoints: &[Endpoint]) -> Result<Option<(String, String)>, Failure> {
+fn user(
+    values: &Values<'_>,
+    endpoints: &[Endpoint],
+    prompt: Prompt,
+) -> Result<Option<(String, String)>, Failure> {
     let (user, password) = (values.text("user"), values.text("password"));
     if user.is_empty() {
         return Ok(endpoints.iter().find_map(|endpoint| endpoint.user.clone()));
     }
-    crate::password::login(user, password, "Password: ").map_err(Failure::error)
+    crate::password::login(user, password, "Password: ", prompt).map_err(Failure::error)
 }
 
 #[cfg(test)]
@@ -587,7 +605,7 @@ mod tests {
                 .shown(GLOBAL.iter().find(|flag| flag.name == "endpoints").unwrap())
                 .contains("secret")
         );
-        let user = user(&values, &endpoints).unwrap();
+        let user = user(&values, &endpoints, Prompt::Never).unwrap();
         (endpoints.into_iter().map(|endpoint| endpoint.text).collect(), user)
     }
 

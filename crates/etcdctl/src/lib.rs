@@ -12,10 +12,13 @@
 
 pub mod command_line;
 mod commands;
+mod complete;
 pub mod globals;
 pub mod help;
+mod hint;
 mod lines;
 mod log;
+mod operand;
 pub mod output;
 mod password;
 pub mod spec;

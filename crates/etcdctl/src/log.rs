@@ -1,5 +1,5 @@
 //! Log lines in etcd's JSON form on standard error. Other programs parse them, so keys, order and texts are etcd's; `caller`
-//! names our file.
+//! names our file. A terminal gets only the warnings and errors, as plain text.
 //!
 //! Lines about connections, for `--debug`, have the form of gRPC's log instead.
 
@@ -12,11 +12,18 @@ use crate::terminal;
 /// A log line that is being built.
 pub(crate) struct Line {
     text: String,
+    /// The form for a terminal; `None` for a line that is only information.
+    plain: Option<String>,
 }
 
 impl Line {
     pub(crate) fn new(level: &str, logger: Option<&str>, caller: &str, message: &str) -> Self {
-        let mut line = Self { text: String::from("{") };
+        let plain = match level {
+            "info" => None,
+            "warn" => Some(format!("Warning: {message}")),
+            _ => Some(message.to_owned()),
+        };
+        let mut line = Self { text: String::from("{"), plain };
         line.pair("level", level);
         line.text.push(',');
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -35,6 +42,9 @@ impl Line {
     pub(crate) fn text(mut self, key: &str, value: &str) -> Self {
         self.text.push(',');
         self.pair(key, value);
+        if let Some(plain) = &mut self.plain {
+            plain.push_str(&format!(": {}", gotext::escape_controls(value)));
+        }
         self
     }
 
@@ -45,7 +55,10 @@ impl Line {
 
     pub(crate) fn print(mut self) {
         self.text.push('}');
-        terminal::error_line(&self.text);
+        let line = if terminal::errors_are_seen() { self.plain } else { Some(self.text) };
+        if let Some(line) = line {
+            terminal::error_line(&line);
+        }
     }
 
     fn pair(&mut self, key: &str, value: &str) {

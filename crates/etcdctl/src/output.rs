@@ -18,7 +18,9 @@ pub mod fields;
 pub mod json;
 mod json_hex;
 pub(crate) mod json_writer;
+pub(crate) mod key_table;
 pub mod protobuf;
+pub(crate) mod shown;
 pub mod simple;
 pub mod table;
 

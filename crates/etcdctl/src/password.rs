@@ -5,11 +5,23 @@ use std::io::{self, BufRead};
 use crate::lines::Lines;
 use crate::{Failure, terminal};
 
+/// Where a login asks for a missing password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Prompt {
+    /// On standard output, as in etcd.
+    Output,
+    /// On standard error, because standard output has the command's data.
+    Error,
+    /// Nowhere, because standard input is not there for the password.
+    Never,
+}
+
 /// Returns name and password of a login. Without a `password`, `user` is `NAME:PASSWORD`, or a name whose password is asked for.
 pub(crate) fn login(
     user: String,
     password: String,
     prompt: &str,
+    place: Prompt,
 ) -> io::Result<Option<(String, String)>> {
     if user.is_empty() {
         return Ok(None);
@@ -17,7 +29,7 @@ pub(crate) fn login(
     let (name, password) = match user.split_once(':') {
         _ if !password.is_empty() => (user.as_str(), password),
         Some((name, password)) => (name, password.to_owned()),
-        None => (user.as_str(), ask(prompt)?),
+        None => (user.as_str(), ask_at(prompt, place)?),
     };
     warn_of_marks(name, &password);
     Ok(Some((name.to_owned(), password)))
@@ -25,9 +37,23 @@ pub(crate) fn login(
 
 /// Asks for a password: on a terminal without echo, otherwise one line of standard input.
 pub(crate) fn ask(prompt: &str) -> io::Result<String> {
+    ask_at(prompt, Prompt::Output)
+}
+
+fn ask_at(prompt: &str, place: Prompt) -> io::Result<String> {
+    let print = |text: &str| match place {
+        Prompt::Output => terminal::try_out(text.as_bytes()),
+        Prompt::Error => {
+            terminal::err(text.as_bytes());
+            Ok(())
+        }
+        Prompt::Never => Err(io::Error::other(
+            "cannot ask for the password, because standard input has the keys; set ETCDCTL_PASSWORD",
+        )),
+    };
     // The prompt appears after the echo is off, because a script answers at once.
     let read = |input: &mut dyn BufRead| {
-        terminal::try_out(prompt.as_bytes())?;
+        print(prompt)?;
         read_line(input)
     };
     let line = if terminal::input_is_typed() {
@@ -35,7 +61,7 @@ pub(crate) fn ask(prompt: &str) -> io::Result<String> {
     } else {
         read(&mut terminal::unbuffered_input())
     };
-    terminal::out(b"\n");
+    print("\n")?;
     line?.ok_or(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF"))
 }
 
@@ -140,8 +166,8 @@ mod tests {
         #[test]
         fn password_of_a_flag_is_used_whole(password in "[a: \r\n\u{feff}]{1,8}") {
             let expected = Some(("app".to_owned(), password.clone()));
-            prop_assert_eq!(&login(format!("app:{password}"), String::new(), "")?, &expected);
-            prop_assert_eq!(login("app".to_owned(), password, "")?, expected);
+            prop_assert_eq!(&login(format!("app:{password}"), String::new(), "", Prompt::Never)?, &expected);
+            prop_assert_eq!(login("app".to_owned(), password, "", Prompt::Never)?, expected);
         }
     }
 }

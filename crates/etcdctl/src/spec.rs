@@ -3,6 +3,7 @@
 //! The commands are in the order in which etcd registers them, since suggestions for a mistyped command follow that order. Help
 //! sorts by name.
 
+mod keys;
 mod member;
 mod operations;
 mod tools;
@@ -247,13 +248,7 @@ fn commands() -> Vec<Command> {
             commands::kv::get,
         ),
         put(),
-        leaf(
-            "del",
-            " [options] <key> [range_end]",
-            "Deletes a key or a range of keys",
-            DEL,
-            commands::kv::del,
-        ),
+        keys::del(),
         txn(),
         leaf(
             "compaction",
@@ -325,6 +320,10 @@ fn commands() -> Vec<Command> {
         operations::doctor(),
         operations::top(),
         operations::config(),
+        keys::ls(),
+        keys::export(),
+        keys::import(),
+        keys::diff(),
     ]
 }
 

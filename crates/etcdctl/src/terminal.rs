@@ -11,8 +11,23 @@ const REST_BYTES_MAX: u64 = 1 << 20;
 
 /// Writes to standard output. If the reader is gone, the process exits quietly, as SIGPIPE would end it.
 pub(crate) fn out(bytes: &[u8]) {
-    if try_out(bytes).is_err() {
+    if let Err(error) = try_out(bytes) {
+        if error.kind() != std::io::ErrorKind::BrokenPipe {
+            error_line(&format!(
+                "Error: write to standard output: {}",
+                gotext::system_error(&error)
+            ));
+        }
         std::process::exit(Exit::Error.code());
+    }
+}
+
+/// Writes what clients have stored to standard output. A terminal gets its control characters as escapes.
+pub(crate) fn out_shown(bytes: &[u8]) {
+    if output_is_seen() {
+        out(crate::output::shown::without_controls(bytes).as_bytes());
+    } else {
+        out(bytes);
     }
 }
 
@@ -26,9 +41,35 @@ pub(crate) fn out_line(line: &str) {
     out(format!("{line}\n").as_bytes());
 }
 
+/// Collects many lines for standard output, and writes them in large pieces. Dropping it writes the rest.
+///
+/// A piece ends within a line. So the output of a process that was killed does not look complete.
+#[derive(Default)]
+pub(crate) struct Buffered(Vec<u8>);
+
+impl Buffered {
+    const BYTES: usize = 64 << 10;
+
+    pub(crate) fn line(&mut self, line: &[u8]) {
+        self.0.extend_from_slice(line);
+        self.0.push(b'\n');
+        if self.0.len() >= Self::BYTES {
+            let end = self.0.len() - "}\n".len();
+            out(&self.0[..end]);
+            self.0.drain(..end);
+        }
+    }
+}
+
+impl Drop for Buffered {
+    fn drop(&mut self) {
+        out(&self.0);
+    }
+}
+
 /// Writes to standard error. Errors are ignored: there is no other place to report them.
 pub(crate) fn err(bytes: &[u8]) {
-    let _ = std::io::stderr().lock().write_all(bytes);
+    let _ = etcdutl::progress::suspend(|| std::io::stderr().lock().write_all(bytes));
 }
 
 pub(crate) fn error_line(line: &str) {
@@ -52,6 +93,21 @@ pub(crate) fn input_is_typed() -> bool {
 /// Whether standard output is a terminal.
 pub(crate) fn output_is_seen() -> bool {
     std::io::stdout().is_terminal()
+}
+
+/// Whether standard error is a terminal.
+pub(crate) fn errors_are_seen() -> bool {
+    std::io::stderr().is_terminal()
+}
+
+/// Whether a person has typed this command, and reads its output.
+///
+/// A script that runs in a terminal has that terminal too. But an interactive shell gives each command a process group of its own, and a
+/// script does not.
+pub(crate) fn is_run_by_a_person() -> bool {
+    let is_in_a_script = rustix::termios::tcgetpgrp(std::io::stdin())
+        .is_ok_and(|foreground| foreground != rustix::process::getpid());
+    input_is_typed() && output_is_seen() && errors_are_seen() && !is_in_a_script
 }
 
 /// Returns the columns and lines of the terminal, or the usual ones if it does not say.

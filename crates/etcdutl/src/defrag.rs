@@ -56,6 +56,7 @@ fn rewrite(data: &Path, accepts_damage: bool) -> Result<(), String> {
     log::info(CALLER, "defragmenting", &fields);
 
     let start = Instant::now();
+    let _progress = crate::progress::Progress::start("Defragmenting");
     let applied = writer.consistent().index;
     let mut job = || writer.take_defrag().expect("no other job of this writer is running");
     let after = match job().run() {

@@ -32,6 +32,7 @@ mod migrate;
 mod migrate_v2;
 mod output;
 mod places;
+pub mod progress;
 mod recover;
 mod restore;
 mod rows;
@@ -47,7 +48,7 @@ use std::io::Write as _;
 
 use cmdline::{Action, Exit, Failure, Invocation, Refusal, completion};
 
-pub use archived::{Database, STORE_FLAGS, database_at};
+pub use archived::{ArchivedLog, Database, LogSpan, LoggedRevision, STORE_FLAGS, database_at};
 pub use backup::copy_member;
 pub use defrag::defrag;
 pub use restore::restore;
@@ -72,7 +73,7 @@ pub fn run(arguments: &[OsString], commit: &str) -> Exit {
 fn dispatch(arguments: &[OsString], commit: &str) -> Outcome {
     let root = spec::root();
     let common = [&[spec::HELP], &spec::global()[..]].concat();
-    if let Some(answer) = completion::answer(&root, &common, arguments) {
+    if let Some(answer) = completion::answer(&root, &common, arguments, &|_, _| None) {
         return print(&answer);
     }
     let invocation = cmdline::parse_command(&root, &common, arguments).map_err(refuse)?;
@@ -174,5 +175,5 @@ fn print(text: &str) -> Outcome {
 
 /// Writes to standard error. Errors are ignored: there is no other place to report them.
 fn print_error(text: &str) {
-    let _ = std::io::stderr().lock().write_all(text.as_bytes());
+    let _ = progress::suspend(|| std::io::stderr().lock().write_all(text.as_bytes()));
 }

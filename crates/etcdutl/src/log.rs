@@ -1,5 +1,7 @@
-//! Log lines on standard error, in the form of etcdutl: columns between tabs, the fields as JSON at the end.
+//! Log lines on standard error, in the form of etcdutl: columns between tabs, the fields as JSON at the end. A terminal gets only the
+//! message and the fields, as plain text.
 
+use std::io::IsTerminal as _;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
@@ -22,6 +24,15 @@ pub(crate) fn error(caller: &str, message: &str, fields: &[(&str, String)]) {
 }
 
 fn print(level: &str, caller: &str, message: &str, fields: &[(&str, String)]) {
+    if std::io::stderr().is_terminal() {
+        let label = if level == "warn" { "Warning: " } else { "" };
+        let fields = fields.iter().map(|(name, value)| format!(" {name}={value}"));
+        let fields = gotext::escape_controls(&fields.collect::<String>()).into_owned();
+        return print_error(&format!(
+            "{label}{message}{}{fields}\n",
+            if fields.is_empty() { "" } else { ":" }
+        ));
+    }
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let time = gotext::format_time(Duration::from_secs(now.as_secs()));
     let fields: Vec<String> =

@@ -42,6 +42,7 @@ pub fn restore(invocation: &Invocation<'_>) -> Outcome {
     let source = Input::open(source, "open")?;
     source.lock_or_warn();
     let restored = source.read(|source| {
+        let _progress = crate::progress::Progress::start("Restoring");
         places.create(|target| {
             bootstrap::restore_stream(source, target, &options).map_err(Failure::error)
         })

@@ -3,7 +3,7 @@
 //! `etcdctl completion bash` prints a script for the shell ([`script`]). While somebody types, the script calls
 //! `etcdctl __complete WORD...` with the words so far, the last of them incomplete, and [`answer`] finds the candidates in the table
 //! of commands. The answer is that of cobra, so that the scripts of etcd's own packages work too: a line for each candidate, with
-//! its description after a tab, and at the end `:4`, or `:0` if the word may also name a file.
+//! its description after a tab, and at the end `:4`, or `:0` if the word may also name a file, or `:6` if no space must follow it.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -68,17 +68,33 @@ pub fn script(shell: Shell, program: &str, has_descriptions: bool) -> String {
     template.replace("PROGRAM", program).replace("COMPLETE", command)
 }
 
+/// Returns the candidates for a positional argument, given the words before it and its start. `None` means that it may be a file.
+pub type Operands<'a> = dyn Fn(&[OsString], &str) -> Option<Vec<String>> + 'a;
+
 /// Answers the call of a script; `None` if the arguments are an ordinary command line. The flags in `common` belong to all commands.
-pub fn answer(root: &Command, common: &[Flag], arguments: &[OsString]) -> Option<String> {
-    let (first, words) = arguments.split_first()?;
+pub fn answer(
+    root: &Command,
+    common: &[Flag],
+    arguments: &[OsString],
+    operands: &Operands<'_>,
+) -> Option<String> {
+    let (first, given) = arguments.split_first()?;
     let has_descriptions = match first.to_str()? {
         COMPLETE => true,
         COMPLETE_BARE => false,
         _ => return None,
     };
-    let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+    let words: Vec<&[u8]> = given.iter().map(|word| word.as_bytes()).collect();
     let (typed, before) = words.split_last().map_or((&b""[..], &[][..]), |(l, b)| (*l, b));
-    let proposal = propose(root, common, before, &String::from_utf8_lossy(typed));
+    let typed = String::from_utf8_lossy(typed);
+    let proposal =
+        propose(root, common, before, &typed, || operands(&given[..before.len()], &typed));
+    let end = match &proposal.candidates[..] {
+        _ if proposal.may_be_file => ":0\n",
+        // Like a directory, it goes on.
+        [only] if only.word.ends_with('/') => ":6\n",
+        _ => ":4\n",
+    };
     let mut text = String::new();
     for Candidate { word, help } in proposal.candidates {
         text.push_str(&word);
@@ -87,7 +103,7 @@ pub fn answer(root: &Command, common: &[Flag], arguments: &[OsString]) -> Option
         }
         text.push('\n');
     }
-    text.push_str(if proposal.may_be_file { ":0\n" } else { ":4\n" });
+    text.push_str(end);
     Some(text)
 }
 
@@ -105,7 +121,13 @@ struct Proposal {
 }
 
 /// Finds the words that begin with `typed` and may follow those `before`.
-fn propose(root: &Command, common: &[Flag], before: &[&[u8]], typed: &str) -> Proposal {
+fn propose(
+    root: &Command,
+    common: &[Flag],
+    before: &[&[u8]],
+    typed: &str,
+    operands: impl FnOnce() -> Option<Vec<String>>,
+) -> Proposal {
     let any_file = || Proposal { candidates: Vec::new(), may_be_file: true };
     // After an unknown command, there is nothing to propose.
     let Ok((path, flags, rest)) = locate(root, common, before) else { return Proposal::default() };
@@ -125,7 +147,9 @@ fn propose(root: &Command, common: &[Flag], before: &[&[u8]], typed: &str) -> Pr
         return Proposal { candidates: starting_with(typed, named), may_be_file: false };
     }
     if command.commands.is_empty() {
-        return any_file();
+        let Some(words) = operands() else { return any_file() };
+        let candidates = starting_with(typed, words.into_iter().map(|word| (word, "")));
+        return Proposal { candidates, may_be_file: false };
     }
     let named = command.commands.iter().map(|child| (child.name.to_owned(), child.short));
     Proposal { candidates: starting_with(typed, named), may_be_file: false }

@@ -131,7 +131,11 @@ fn program() -> Command {
 fn completed(line: &str) -> String {
     let words = line.split(' ').map(Into::into);
     let arguments: Vec<_> = std::iter::once("__complete".into()).chain(words).collect();
-    completion::answer(&program(), KNOWN, &arguments).unwrap().lines().collect::<Vec<_>>().join("|")
+    completion::answer(&program(), KNOWN, &arguments, &|_, _| None)
+        .unwrap()
+        .lines()
+        .collect::<Vec<_>>()
+        .join("|")
 }
 
 #[test]
@@ -160,8 +164,9 @@ fn completion_proposes_commands_flags_and_fixed_values() {
 #[test]
 fn completion_answers_only_the_calls_of_scripts() {
     let root = program();
-    assert_eq!(completion::answer(&root, KNOWN, &["get".into()]), None);
-    assert_eq!(completion::answer(&root, KNOWN, &[]), None);
-    let bare = completion::answer(&root, KNOWN, &["__completeNoDesc".into(), "g".into()]);
+    assert_eq!(completion::answer(&root, KNOWN, &["get".into()], &|_, _| None), None);
+    assert_eq!(completion::answer(&root, KNOWN, &[], &|_, _| None), None);
+    let bare =
+        completion::answer(&root, KNOWN, &["__completeNoDesc".into(), "g".into()], &|_, _| None);
     assert_eq!(bare.as_deref(), Some("get\n:4\n"));
 }

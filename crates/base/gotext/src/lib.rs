@@ -30,5 +30,5 @@ pub use lenient::{parse_lenient_duration, parse_size, suggest_duration};
 pub use shell::shell_quote;
 pub use size::format_bytes;
 pub use system_error::system_error;
-pub use table::format_table;
+pub use table::{format_table, format_table_with_left};
 pub use time::{format_time, format_time_micros, parse_time};

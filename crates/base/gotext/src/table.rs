@@ -6,6 +6,12 @@
 /// Draws a table. White space at the ends of a cell is not kept.
 #[must_use]
 pub fn format_table(columns: &[&str], rows: &[Vec<String>]) -> String {
+    format_table_with_left(columns, rows, &[])
+}
+
+/// Like [`format_table`], but the columns with the indexes in `left` are left-aligned.
+#[must_use]
+pub fn format_table_with_left(columns: &[&str], rows: &[Vec<String>], left: &[usize]) -> String {
     let trim =
         |row: &Vec<String>| row.iter().map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
     let rows: Vec<Vec<String>> = rows.iter().map(trim).collect();
@@ -21,16 +27,20 @@ pub fn format_table(columns: &[&str], rows: &[Vec<String>]) -> String {
     let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
 
     let mut text = rule.clone();
-    let header = columns
-        .iter()
-        .zip(&widths)
-        .map(|(column, width)| format!("{:^width$}", column.to_uppercase()));
+    let header = columns.iter().zip(&widths).map(|(column, width)| {
+        let padding = width - column.chars().count();
+        let [before, after] = [padding / 2, padding.div_ceil(2)].map(|count| " ".repeat(count));
+        format!("{before}{}{after}", column.to_uppercase())
+    });
     text.push_str(&line(header.collect()));
     text.push_str(&rule);
     for row in &rows {
-        text.push_str(&line(
-            row.iter().zip(&widths).map(|(cell, width)| format!("{cell:>width$}")).collect(),
-        ));
+        let cell = |(index, (cell, width)): (usize, (&String, &usize))| {
+            // `format!` accepts no width above 65,535, which a key can have.
+            let padding = " ".repeat(width - cell.chars().count());
+            if left.contains(&index) { format!("{cell}{padding}") } else { padding + cell }
+        };
+        text.push_str(&line(row.iter().zip(&widths).enumerate().map(cell).collect()));
     }
     text.push_str(&rule);
     text

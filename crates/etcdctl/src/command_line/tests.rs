@@ -107,7 +107,7 @@ fn command_line_errors_are_those_of_etcdctl() {
     refused("badcmd", "unknown command \"badcmd\" for \"etcdctl\"");
     refused(
         "e st",
-        "unknown command \"e\" for \"etcdctl\"\n\nDid you mean this?\n\tget\n\tdel\n\tendpoint\n\telect\n",
+        "unknown command \"e\" for \"etcdctl\"\n\nDid you mean this?\n\tget\n\tdel\n\tendpoint\n\telect\n\texport\n",
     );
     refused(
         "m",

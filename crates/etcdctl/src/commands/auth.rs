@@ -344,7 +344,7 @@ where
 }
 
 fn show(answer: Answer<'_>, style: Style) -> Outcome {
-    terminal::out(&render(answer, style)?);
+    terminal::out_shown(&render(answer, style)?);
     Ok(())
 }
 

@@ -2,7 +2,9 @@
 //!
 //! `history` reads the events, and `report` prints each revision as soon as it is complete. Memory holds one response of the server
 //! and the largest deletions. If the history cannot be read to its end, the command fails and prints no summary.
+//! With `--from-backup`, `backups` reads the events from the archived log instead.
 
+mod backups;
 pub(super) mod history;
 mod report;
 
@@ -18,12 +20,21 @@ use super::{Outcome, is_json, run};
 use crate::Failure;
 use crate::command_line::Invocation;
 
+/// The flags of `revert` that undo a line.
+const UNDO: &str = "--to-revision BEFORE --keep-changes-after REVISION";
+
 pub(crate) fn changes(invocation: &Invocation<'_>) -> Outcome {
     let flags = &invocation.flags;
     if !invocation.arguments.is_empty() {
         return Err(Failure::arguments("changes takes no arguments: use --prefix"));
     }
     let selection = Selection::read(flags)?;
+    if flags.is_given("from-backup") {
+        return backups::list(invocation, &selection);
+    }
+    if let Some(flag) = etcdutl::STORE_FLAGS.iter().find(|flag| flags.is_given(flag.name)) {
+        return Err(Failure::arguments(format!("--{} needs --from-backup", flag.name)));
+    }
     let namespace_key = selection.namespace().map(Namespace::own_key);
     run(invocation, async |globals| {
         let mut report = Report::new(is_json(&globals, "changes")?, flags);
@@ -46,7 +57,7 @@ pub(crate) fn changes(invocation: &Invocation<'_>) -> Outcome {
                 }
             }
         }
-        report.finish(&selection, &history.span, termination);
+        report.finish(&selection, &history.span, termination, UNDO);
         Ok(())
     })
 }

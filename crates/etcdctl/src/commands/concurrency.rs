@@ -92,7 +92,7 @@ pub(crate) fn elect(invocation: &Invocation<'_>) -> Outcome {
 }
 
 /// Becomes true when the user interrupts the program.
-pub(super) type Interrupted = tokio::sync::watch::Receiver<bool>;
+pub(crate) type Interrupted = tokio::sync::watch::Receiver<bool>;
 
 /// Listens to the signals by which a user ends the command.
 pub(super) fn interruptions() -> Result<Interrupted, Failure> {

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use etcdutl::progress::during;
 use tokio::time::Instant;
 
 use super::{Outcome, endpoints_of, member_at, run};
@@ -27,7 +28,7 @@ pub(crate) fn defrag(invocation: &Invocation<'_>) -> Outcome {
             let begun = Instant::now();
             let deadline = begun + globals.command_timeout;
             let member = member_at(&client, &endpoint)?.with_deadline(Some(deadline));
-            let result = member.defragment().await;
+            let result = during(&format!("Defragmenting {endpoint}"), member.defragment()).await;
             let took = match etcdutl::version::of_archive().prints_defrag_duration() {
                 true => format!(". took {}", gotext::format_duration(begun.elapsed())),
                 false => String::new(),

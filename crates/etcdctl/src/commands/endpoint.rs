@@ -119,6 +119,7 @@ pub(crate) fn status(invocation: &Invocation<'_>) -> Outcome {
                 }
             }
         }
+        etcdutl::version::follow(list.iter().map(|(_, status)| status.version.as_str()));
         show(Answer::EndpointStatus(&list), globals.style)?;
         if failed { Err(Failure::silent(Exit::Error)) } else { Ok(()) }
     })
@@ -137,10 +138,18 @@ pub(crate) fn hash_kv(invocation: &Invocation<'_>) -> Outcome {
         let endpoints = endpoints_of(invocation, &globals).await?;
         let mut list = Vec::new();
         let mut last_error = None;
-        let ask = |member: Client| async move { member.hash_kv(revision).await };
+        let ask = |member: Client| async move {
+            let hash = member.hash_kv(revision).await?;
+            // Only the columns depend on it, so the hash is shown without it too.
+            Ok((hash, member.status().await.map(|status| status.version).unwrap_or_default()))
+        };
+        let mut versions = Vec::new();
         for (endpoint, answer) in ask_each(&client, endpoints, ask).await? {
             match answer {
-                Ok(response) => list.push((endpoint, response)),
+                Ok((response, version)) => {
+                    list.push((endpoint, response));
+                    versions.push(version);
+                }
                 Err(error) => {
                     terminal::error_line(&format!(
                         "Failed to get the hash of endpoint {endpoint} ({error})"
@@ -149,6 +158,7 @@ pub(crate) fn hash_kv(invocation: &Invocation<'_>) -> Outcome {
                 }
             }
         }
+        etcdutl::version::follow(versions.iter().map(String::as_str));
         show(Answer::EndpointHashKv(&list), globals.style)?;
         last_error.map_or(Ok(()), |error| Err(Failure::error(error)))
     })

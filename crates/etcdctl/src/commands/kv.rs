@@ -1,10 +1,10 @@
-//! `get`, `put`, `del` and `compaction`. `txn` also uses the functions here that turn the arguments of the first three into
-//! requests.
+//! `get`, `put` and `compaction`. `del` and `txn` also use the functions here that turn arguments into requests.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use cmdline::{Flags, refuse_surplus};
+use etcdutl::progress::during;
 use gotext::strconv;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
@@ -12,7 +12,7 @@ use rpc::errors::Error as Etcd;
 
 use super::{Outcome, run, show, text};
 use crate::command_line::Invocation;
-use crate::output::{Answer, Format};
+use crate::output::{Answer, Format, key_table};
 use crate::terminal;
 use crate::{Exit, Failure};
 
@@ -38,6 +38,10 @@ pub(crate) fn get(invocation: &Invocation<'_>) -> Outcome {
         if value_only && style.format != Format::Simple {
             return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
         }
+        if style.format == Format::Table {
+            terminal::out(key_table::render(&response, !flags.bool("keys-only")).as_bytes());
+            return Ok(());
+        }
         style.value_only = value_only;
         show(Answer::Get(&response), style)
     })
@@ -52,15 +56,6 @@ pub(crate) fn put(invocation: &Invocation<'_>) -> Outcome {
     })
 }
 
-pub(crate) fn del(invocation: &Invocation<'_>) -> Outcome {
-    let request = delete_request(&invocation.flags, &invocation.arguments)?;
-    run(invocation, async |globals| {
-        let response =
-            globals.client().await?.delete_range(request).await.map_err(Failure::error)?;
-        show(Answer::Del(&response), globals.style)
-    })
-}
-
 pub(crate) fn compaction(invocation: &Invocation<'_>) -> Outcome {
     if invocation.flags.bool("current") {
         return compact_to_current(invocation);
@@ -69,7 +64,8 @@ pub(crate) fn compaction(invocation: &Invocation<'_>) -> Outcome {
     let revision = strconv::parse_int(&text(argument), 10).map_err(Failure::error)?;
     let request = CompactionRequest { revision, physical: invocation.flags.bool("physical") };
     run(invocation, async |globals| {
-        globals.client().await?.compact(request).await.map_err(Failure::error)?;
+        let client = globals.client().await?;
+        during("Compacting", client.compact(request)).await.map_err(Failure::error)?;
         terminal::out_line(&format!("compacted revision {revision}"));
         Ok(())
     })
@@ -87,7 +83,7 @@ fn compact_to_current(invocation: &Invocation<'_>) -> Outcome {
         let read = RangeRequest { key: NUL, count_only: true, ..RangeRequest::default() };
         let response = client.range(read).await.map_err(|error| Failure::error(error.message()))?;
         let revision = response.header.unwrap_or_default().revision;
-        match client.compact(CompactionRequest { revision, physical }).await {
+        match during("Compacting", client.compact(CompactionRequest { revision, physical })).await {
             Ok(_) => terminal::out_line(&format!("compacted revision {revision}")),
             Err(error) if error.etcd() == Some(Etcd::Compacted) => {
                 terminal::out_line(&format!("compacted revision {revision} already"));

@@ -5,10 +5,10 @@
 //! 1. **Compare** (`compare`). It reads the old keys (from history or a `backup`) and the current keys page by page, merges them,
 //!    and lets `plan` decide on each key. An absent key stays absent if it is among the later `deletions`. The steps go to a
 //!    `spool`. Nothing is written yet, so a compaction or a wrong backup cannot leave the keys half reverted.
-//! 2. **Write** (`write`). It sends the steps in transactions, each key guarded by the `mod_revision` that was compared (`batch`).
+//! 2. **Write** ([`bulk`](super::bulk)). It sends the steps in transactions, each key guarded by the `mod_revision` that was compared.
 //!    This phase needs no history. The transactions are not atomic together.
 //!
-//! `plan`, `batch` and the texts of `report` are pure. Memory holds a page of each side, a transaction, the start of the spool,
+//! `plan` and the texts of `report` are pure. Memory holds a page of each side, a transaction, the start of the spool,
 //! and the keys that were deleted after the mistake.
 //!
 //! | Failure | Result |
@@ -21,22 +21,18 @@
 //! A guard cannot see a key that was created and deleted again after the comparison: such a key is restored.
 
 mod backup;
-mod batch;
-mod cluster;
 mod compare;
 mod deletions;
-mod pages;
 mod plan;
 mod report;
 mod settings;
-mod spool;
-mod write;
 
 use self::backup::Backup;
-use self::cluster::Cluster;
 use self::plan::Rules;
 use self::report::{Report, Summary};
 use self::settings::Settings;
+use super::bulk::cluster::Cluster;
+use super::bulk::write;
 use super::{Outcome, concurrency, is_json, run};
 use crate::Failure;
 use crate::command_line::Invocation;
@@ -56,7 +52,8 @@ async fn execute(
     (settings.endpoints, settings.connection) =
         (globals.endpoints.clone(), globals.connection.clone());
     let client = globals.quiet_client().await?.require_leader();
-    let (mut cluster, start) = Cluster::open(client, settings).await?;
+    let (mut cluster, start, _) =
+        Cluster::open(client, settings.selection.ranges().remove(0)).await?;
     let backup = match &settings.backup.clone() {
         Some(source) => {
             Some(Backup::open(source, &invocation.flags, settings, &cluster, start).await?)

@@ -1,16 +1,17 @@
-//! The keys that `changes` and `revert` work on.
+//! The keys that `changes`, `revert`, `export` and `diff` work on.
 
 use bytes::Bytes;
 use cmdline::Flags;
 use gotext::strconv;
 
 use crate::Failure;
+use crate::command_line::Invocation;
 
 /// The default of kube-apiserver's `--etcd-prefix`.
 pub(crate) const KUBERNETES_PREFIX: &str = "/registry";
 
 #[derive(Clone, Debug, Default)]
-pub(super) enum Selection {
+pub(crate) enum Selection {
     #[default]
     All,
     /// At least one prefix. They are sorted, and none begins with another.
@@ -24,13 +25,28 @@ pub(super) enum Selection {
 /// has a dot. Otherwise it has one. Wildcards cannot express this: for the namespace `nodes`, `/registry/*/nodes/` would also match
 /// `/registry/longhorn.io/nodes/other/a`, which is in the namespace `other`.
 #[derive(Clone, Debug)]
-pub(super) struct Namespace {
+pub(crate) struct Namespace {
     /// The API server's prefix, with a final slash.
     root: String,
     pub(super) name: String,
 }
 
 impl Selection {
+    /// Like [`Selection::read`], but the prefix may also be the command's argument.
+    pub(super) fn read_with_argument(invocation: &Invocation<'_>) -> Result<Self, Failure> {
+        let flags = &invocation.flags;
+        let has_flag = ["prefix", "all-keys", "kubernetes-namespace", "kubernetes-prefix"]
+            .iter()
+            .any(|name| flags.is_given(name));
+        match &invocation.arguments[..] {
+            [] => Self::read(flags),
+            [prefix] if !has_flag => {
+                Self::of_prefixes(vec![String::from_utf8_lossy(prefix).into()])
+            }
+            _ => Err(Failure::arguments("give one prefix as the argument, or each with --prefix")),
+        }
+    }
+
     pub(super) fn read(flags: &Flags) -> Result<Self, Failure> {
         let has_namespace = flags.is_given("kubernetes-namespace");
         let choices = [flags.is_given("prefix"), flags.bool("all-keys"), has_namespace];
@@ -48,7 +64,10 @@ impl Selection {
         if flags.bool("all-keys") {
             return Ok(Self::All);
         }
-        let mut prefixes = flags.texts("prefix");
+        Self::of_prefixes(flags.texts("prefix"))
+    }
+
+    fn of_prefixes(mut prefixes: Vec<String>) -> Result<Self, Failure> {
         // An unset variable in a script must not select all keys.
         if prefixes.is_empty() || prefixes.iter().any(String::is_empty) {
             return Err(Failure::arguments(

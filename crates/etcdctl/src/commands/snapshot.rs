@@ -12,6 +12,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use client::Client;
+use etcdutl::progress::Progress;
 
 use super::operations::{NEEDS_ROOT, lacks_permission};
 use super::{Outcome, run, text};
@@ -40,7 +41,7 @@ pub(crate) fn save(invocation: &Invocation<'_>) -> Outcome {
     };
     let path = text(invocation.only_argument(usage)?);
     run(invocation, async |mut globals| {
-        // etcd refuses these too. But a flag cannot override the variable, which all other commands need.
+        // etcd refuses these too. But all other commands need several endpoints in the variable.
         if globals.endpoints.len() > 1 && !invocation.flags.is_given("endpoints") {
             globals.endpoints = vec![current_endpoint(&globals).await?];
             globals.restart_deadline();
@@ -94,7 +95,7 @@ async fn current_endpoint(globals: &Globals) -> Result<String, Failure> {
     }
     let refuse = |reason: &str| {
         interrupted(format!(
-            "{reason}. To choose the member, run: ETCDCTL_ENDPOINTS=ONE_URL etcdctl snapshot save FILE"
+            "{reason}. To choose the member, run: etcdctl --endpoints ONE_URL snapshot save FILE"
         ))
     };
     let (mut cluster, mut chosen, mut errors) = (None, None, Vec::new());
@@ -245,9 +246,11 @@ async fn stream_into(
     client_log("opened snapshot stream; downloading").print();
     log("fetching snapshot").text("endpoint", endpoint).print();
     let mut received = Received { size_bytes: 0, version: String::new() };
+    let progress = Progress::of_bytes("Saving the snapshot");
     while let Some(chunk) = stream.message().await.map_err(call_failure)? {
         file.write_all(&chunk.blob).map_err(|error| interrupted(gotext::system_error(&error)))?;
         received.size_bytes += chunk.blob.len() as u64;
+        progress.set(received.size_bytes, received.size_bytes + chunk.remaining_bytes);
         if received.version.is_empty() {
             received.version = chunk.version;
         }

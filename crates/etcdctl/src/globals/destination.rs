@@ -5,6 +5,7 @@ use cmdline::Flags;
 
 use super::{Globals, check_readable};
 use crate::Failure;
+use crate::password::Prompt;
 
 impl Globals {
     /// The settings for the cluster at `endpoint`, with the flags `--dest-…`. Time limits are the same as for the source.
@@ -19,6 +20,7 @@ impl Globals {
         let is_silent = pair.is_none() && trusted_ca.is_none();
         // All fields are named, so that a new one cannot send secrets for the source to the destination.
         Ok(Self {
+            connections: self.connections.clone(),
             tls_needs_scheme: is_silent
                 && flags.bool("dest-insecure-transport")
                 && endpoint.scheme != Scheme::Tls,
@@ -51,5 +53,6 @@ impl Globals {
 /// Name and password of the flags. Asks for the password if there is only the name.
 fn user(flags: &Flags) -> Result<Option<(String, String)>, Failure> {
     let (user, password) = (flags.text("dest-user"), flags.text("dest-password"));
-    crate::password::login(user, password, "Destination Password: ").map_err(Failure::error)
+    crate::password::login(user, password, "Destination Password: ", Prompt::Output)
+        .map_err(Failure::error)
 }

@@ -7,7 +7,6 @@ use crate::spec::GLOBAL;
 
 pub(super) fn connection(values: &Values<'_>, user: Option<&str>) -> Connection {
     let mut connection = Connection::default();
-    // An empty variable conflicts with its flag too.
     let is_set =
         |flag| values.environment.variables.iter().any(|(name, _)| *name == variable(flag));
     for flag in GLOBAL.iter().filter(|flag| is_set(flag.name)) {

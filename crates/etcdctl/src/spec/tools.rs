@@ -20,13 +20,13 @@ const MAKE_MIRROR: &[Flag] = &[
     flag("rev", Kind::Int, "0", "mirror changes from this revision on, and no older keys"),
 ];
 
-const KUBERNETES_NAMESPACE: Flag = flag(
+pub(super) const KUBERNETES_NAMESPACE: Flag = flag(
     "kubernetes-namespace",
     Kind::Text,
     "",
     "select this Kubernetes namespace and its objects, instead of --prefix",
 );
-const KUBERNETES_PREFIX: Flag = flag(
+pub(super) const KUBERNETES_PREFIX: Flag = flag(
     "kubernetes-prefix",
     Kind::Text,
     commands::selection::KUBERNETES_PREFIX,
@@ -36,6 +36,12 @@ const KUBERNETES_PREFIX: Flag = flag(
 const CHANGES: &[Flag] = &[
     switch("all-keys", "list the changes of all keys, instead of those with --prefix"),
     switch("deletions-only", "leave out created and updated keys"),
+    flag(
+        "from-backup",
+        Kind::Text,
+        "",
+        "read the archived log at this backup URL, with times and users",
+    ),
     flag("from-revision", Kind::Int, "1", "the first revision to list"),
     KUBERNETES_NAMESPACE,
     KUBERNETES_PREFIX,
@@ -46,6 +52,14 @@ const CHANGES: &[Flag] = &[
         "list the changes of the keys with this prefix; may be repeated",
     ),
     switch("verbose", "print a line for each key, instead of each revision"),
+    STORE_FLAGS[0],
+    STORE_FLAGS[1],
+    STORE_FLAGS[2],
+    STORE_FLAGS[3],
+    STORE_FLAGS[4],
+    STORE_FLAGS[5],
+    STORE_FLAGS[6],
+    STORE_FLAGS[7],
 ];
 
 const REVERT: &[Flag] = &[
@@ -115,7 +129,8 @@ pub(super) fn changes() -> Command {
         abbreviation_min: 3,
         long: "Lists the changes from the last compaction until now, one line for each revision, and then repeats the largest deletions.\n\
                KEYS is the changed key, or with `*` the prefix that the changed keys share.\n\n\
-               To undo a line, run `etcdctl revert` with --to-revision BEFORE --keep-changes-after REVISION.",
+               To undo a line, run `etcdctl revert` with --to-revision BEFORE --keep-changes-after REVISION.\n\n\
+               With --from-backup, it lists the changes in the archived log instead, which needs no cluster and survives compactions.",
         ..leaf(
             "changes",
             " --prefix <prefix> [options]",

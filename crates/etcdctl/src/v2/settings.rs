@@ -10,6 +10,7 @@ use tls::Connector;
 
 use super::Failure;
 use super::syntax::Values;
+use crate::password::Prompt;
 use crate::terminal;
 
 /// Longest time for a connection.
@@ -70,8 +71,8 @@ impl Settings {
             settings.connector().map_err(Failure::plain)?;
         }
         let user = text(globals, &["username"]);
-        let user =
-            crate::password::login(user, String::new(), "Password: ").map_err(Failure::plain)?;
+        let user = crate::password::login(user, String::new(), "Password: ", Prompt::Output)
+            .map_err(Failure::plain)?;
         Ok((Self { user, ..settings }, endpoints))
     }
 

@@ -90,7 +90,7 @@ pub fn database_at(
         };
         let mut archive = Archive::open(source, flags, RESTORE_RETRY_TIMEOUT)?;
         if let (Some(cluster_id), None) = (cluster_id, archive.chain) {
-            archive.catalog.prefer_cluster(ids::ClusterId(cluster_id));
+            prefer_cluster(&mut archive, ids::ClusterId(cluster_id), target)?;
         }
         let plan = plan(&mut archive, target)?;
         let replay =
@@ -109,6 +109,26 @@ pub fn database_at(
     };
     let backend = bootstrap::open_saved(&dir).map_err(Failure::error)?.reader();
     Ok(Database { backend, manifest })
+}
+
+/// Forgets the backups of other clusters, unless only those have the target. They may be from before a recovery, which changes the ID.
+fn prefer_cluster(
+    archive: &mut Archive,
+    id: ids::ClusterId,
+    target: Target,
+) -> Result<(), Failure> {
+    let lacks_target = |archive: &mut Archive| {
+        Ok::<_, Failure>(matches!(archive.plan(target)?, Err(PlanError::NotCovered { .. })))
+    };
+    let all = archive.catalog.clone();
+    archive.catalog.prefer_cluster(id);
+    if archive.catalog != all && lacks_target(archive)? {
+        let own = std::mem::replace(&mut archive.catalog, all);
+        if lacks_target(archive)? {
+            archive.catalog = own;
+        }
+    }
+    Ok(())
 }
 
 fn plan(archive: &mut Archive, target: Target) -> Result<Plan, Failure> {

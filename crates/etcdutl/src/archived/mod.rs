@@ -3,13 +3,14 @@
 //! ```text
 //! URL ─► Archive: store and catalogue ─┬─► `target` ─► plan ─► `read` ─┬─► new data directory (`restore`)
 //!                                      │                               ├─► snapshot file (`export`)
-//!                                      └─► `delete`                    └─► temporary file (`database`, `list --verify`)
+//!                                      └─► `delete`                    └─► temporary file (`database`, `changes`, `list --verify`)
 //! ```
 //!
 //! The crates `backup-format` and `backup-store` know the format and the stores. Only `delete` changes a store. Progress goes to
 //! standard error, and results to standard output.
 
 mod access;
+mod changes;
 mod database;
 mod delete;
 mod export;
@@ -37,6 +38,7 @@ use crate::log::{self, text};
 use crate::{Invocation, Outcome, print};
 
 pub(crate) use access::Access;
+pub use changes::{ArchivedLog, LogSpan, LoggedRevision};
 pub use database::{Database, database_at};
 pub(crate) use delete::{DELETE_FLAGS, PRUNE_FLAGS, delete, prune};
 pub(crate) use export::{EXPORT_FLAGS, export};

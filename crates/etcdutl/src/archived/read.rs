@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use backup_format::{ChainId, EntryDecoder, Manifest, Plan, PlanError, Point, Target};
 use backup_store::{BlockingStore, Error};
-use bootstrap::{Replay, ReplayError};
+use bootstrap::{Replay, ReplayError, ReplayedChange};
 use cmdline::Failure;
 use vfs::{Dir, OpenMode};
 
@@ -63,16 +63,34 @@ impl Archive {
 
     /// Downloads the plan's backup into `dir`, and applies its segments.
     pub(super) fn replay(&self, plan: &Plan, dir: &Arc<dyn Dir>) -> Result<Replay, ReadError> {
+        self.replay_observed(plan, dir, None)
+    }
+
+    /// Like [`Self::replay`], and passes the changes of each revision to an observer.
+    pub(super) fn replay_observed(
+        &self,
+        plan: &Plan,
+        dir: &Arc<dyn Dir>,
+        mut observer: Option<&mut dyn FnMut(ReplayedChange)>,
+    ) -> Result<Replay, ReadError> {
         self.check_key(plan).map_err(ReadError::Other)?;
         self.download(plan, dir)?;
         let mut replay = Replay::open(dir, plan).map_err(|error| match error.is_in_archive() {
             true => ReadError::Backup { reason: error.to_string(), is_damage: true },
             false => ReadError::Other(Failure::error(error)),
         })?;
+        if observer.is_some() {
+            replay.keep_changes();
+        }
+        let mut observe = |replay: &mut Replay| {
+            if let Some(observer) = &mut observer {
+                replay.take_changes().into_iter().for_each(observer);
+            }
+        };
         let mut progress = Progress::start("replaying log", "segments", plan.segments.len() as u64);
         let mut done = 0;
         for manifest in plan.manifests() {
-            self.replay_continuation(plan, manifest, &mut replay)?;
+            self.replay_continuation(plan, manifest, &mut replay, &mut observe)?;
             let names = plan
                 .segments_of(manifest.chain)
                 .map(|name| (*name, self.catalog.segment_bytes(name).unwrap_or(u64::MAX)));
@@ -80,6 +98,7 @@ impl Archive {
                 let broken = |reason| plan.broken(&name, reason);
                 let segment = segment.map_err(|error| download_error(plan, error, broken))?;
                 replay.apply(&segment).map_err(|error| replay_error(&error, broken))?;
+                observe(&mut replay);
                 done += 1;
                 progress.report(done);
             }
@@ -93,6 +112,7 @@ impl Archive {
         plan: &Plan,
         manifest: &Manifest,
         replay: &mut Replay,
+        observe: &mut dyn FnMut(&mut Replay),
     ) -> Result<(), ReadError> {
         let Some(base) = manifest.base else { return Ok(()) };
         let broken = |reason| PlanError::Broken {
@@ -108,7 +128,9 @@ impl Archive {
                 .map_err(|error| ReadError::Log(broken(error.to_string()).into()))?;
             replay
                 .apply_continuation(manifest, &entries)
-                .map_err(|error| replay_error(&error, broken))
+                .map_err(|error| replay_error(&error, broken))?;
+            observe(replay);
+            Ok(())
         };
         // The checksum comes last, and explains a failure best.
         let downloaded = self.store.download(manifest, |piece| {

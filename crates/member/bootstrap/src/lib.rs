@@ -83,7 +83,7 @@ pub use error::Error;
 pub use migrate::{MigrateError, Migration, migrate};
 pub use prepared::Prepared;
 pub use repair::prepare_to_run;
-pub use replay::{Replay, ReplayError};
+pub use replay::{Replay, ReplayError, ReplayedChange};
 pub use restore::{
     RestoreError, RestoreOptions, Restored, restore, restore_in_place, restore_stream,
 };

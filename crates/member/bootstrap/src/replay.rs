@@ -63,6 +63,19 @@ pub struct Replay {
     has_passed_revision: bool,
     /// Whether a change of users or roles may have happened just before a [`Target::Time`].
     skips_auth_request: bool,
+    /// See [`Replay::keep_changes`].
+    changes: Option<Vec<ReplayedChange>>,
+}
+
+/// An entry that has changed keys.
+#[derive(Debug)]
+pub struct ReplayedChange {
+    /// The entry's data.
+    pub entry: bytes::Bytes,
+    /// The first time at which it is known to have been applied.
+    pub time: backup_format::Time,
+    /// Its changes.
+    pub events: Arc<mvcc::EventBatch>,
 }
 
 /// The reason why a replay failed.
@@ -173,11 +186,22 @@ impl Replay {
             was_full: false,
             has_passed_revision: false,
             skips_auth_request: false,
+            changes: None,
         };
         if let Some(compaction) = compaction {
             replay.compact(compaction)?;
         }
         Ok(replay)
+    }
+
+    /// Keeps the changes of keys from now on, until they are [taken](Replay::take_changes).
+    pub fn keep_changes(&mut self) {
+        self.changes.get_or_insert_default();
+    }
+
+    /// Returns the changes that were kept since the last call.
+    pub fn take_changes(&mut self) -> Vec<ReplayedChange> {
+        self.changes.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Applies the entries of the plan's next segment, up to the target.
@@ -242,7 +266,7 @@ impl Replay {
             if is_at_revision {
                 self.complete()?;
             }
-            self.apply_entry(entry)?;
+            let events = self.apply_entry(entry)?;
             let (index, revision) = (self.machine.applied(), self.machine.revision());
             self.has_passed_revision = is_at_revision && revision != self.point.revision;
             if self.has_passed_revision {
@@ -257,6 +281,9 @@ impl Replay {
             }
             // Entries have no time. The next mark is the earliest time at which this one is known to have been applied.
             self.point = Point { index, revision, time: next.time };
+            if let (Some(changes), Some(events)) = (&mut self.changes, events) {
+                changes.push(ReplayedChange { entry: entry.data.clone(), time: next.time, events });
+            }
         }
         Ok(())
     }
@@ -310,7 +337,10 @@ impl Replay {
         self.commit()
     }
 
-    fn apply_entry(&mut self, entry: &raft::Entry) -> Result<(), ReplayError> {
+    fn apply_entry(
+        &mut self,
+        entry: &raft::Entry,
+    ) -> Result<Option<Arc<mvcc::EventBatch>>, ReplayError> {
         self.was_full |= self.machine.alarms().stands(AlarmType::Nospace);
         let payload = match entry.kind {
             EntryKind::Normal if !entry.data.is_empty() => Payload::Raw(entry.data.clone()),
@@ -328,12 +358,14 @@ impl Replay {
             self.machine.upgrade(version);
             applied = apply(&mut self.machine);
         }
-        for effect in applied?.effects {
+        let applied = applied?;
+        for effect in applied.effects {
             if let Effect::Compact(compaction) = effect {
                 self.compact(compaction)?;
             }
         }
-        self.apply_to_v2(entry)
+        self.apply_to_v2(entry)?;
+        Ok(applied.events)
     }
 
     fn apply_to_v2(&mut self, entry: &raft::Entry) -> Result<(), ReplayError> {

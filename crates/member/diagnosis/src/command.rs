@@ -1,6 +1,6 @@
 //! Builds the `etcdctl` commands that findings and messages print, so that they work when they are pasted into a shell.
 //!
-//! etcdctl refuses a flag beside its variable. A setting that the caller has in a variable is therefore printed as an assignment, which works
+//! The original etcdctl refuses a flag beside its variable. A setting that the caller has in a variable is therefore printed as an assignment, which works
 //! in the caller's shell and in a fresh one. Passwords and tokens are never printed.
 //!
 //! A person pastes a command into the shell that has printed it. [`Connection::for_same_shell`] leaves out what that shell has already.

@@ -126,6 +126,19 @@ pub fn is_auth_request(entry: &Bytes) -> bool {
     request.request.as_ref().is_some_and(|op| crate::op_name::op_name(op).starts_with("Auth"))
 }
 
+/// Returns the user who has sent the request in a normal entry; empty if there was none.
+#[must_use]
+pub fn request_user(entry: &Bytes) -> String {
+    let Ok(DecodedRequest::Request(request)) = decode_request(0, entry.clone()) else {
+        return String::new();
+    };
+    let user = request.header.map(|header| header.username).unwrap_or_default();
+    // The leader revokes an expired lease in the name of root.
+    let is_revocation =
+        request.request.is_some_and(|op| crate::op_name::op_name(&op) == "LeaseRevoke");
+    if is_revocation && user == "root" { String::new() } else { user }
+}
+
 /// Decodes a v2 request. Nearly any bytes can be decoded as one, so its method must be a known one.
 fn v2_request(bytes: &Bytes) -> Option<V2Request> {
     let mended = || V2Request::decode(text::mend_v2_request(bytes)?).ok();

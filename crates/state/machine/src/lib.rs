@@ -57,6 +57,7 @@ pub use alarms::{Alarms, Restriction, alarm_name};
 pub use apply::{PasswordHasher, ResponseMeter, StorageMigration, version_set_by, with_hash};
 pub use committed::{
     Committed, DecodedRequest, Payload, decode_request, is_auth_request, is_key_change,
+    request_user,
 };
 pub use fatal::{Fatal, OpenError};
 pub use inspect::{EntrySubject, entry_subject, oldest_version, v2_request};

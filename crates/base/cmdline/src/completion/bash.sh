@@ -21,6 +21,7 @@ _PROGRAM_complete() {
     while IFS=$'\t' read -r candidate _; do
         case $candidate in
             :0) ;;
+            :6) compopt +o default -o nospace 2>/dev/null ;;
             :[0-9]*) compopt +o default 2>/dev/null ;;
             *) COMPREPLY+=("${candidate#"$prefix"}") ;;
         esac

@@ -3,10 +3,11 @@
 
 _PROGRAM() {
     local line word
-    local -a candidates
+    local -a candidates options
     for line in "${(@f)$("${(Q)words[1]}" COMPLETE "${(@Q)words[2,CURRENT]}" 2>/dev/null)}"; do
         case $line in
             :0) _files; return ;;
+            :6) options=(-S '') ;;
             :*) ;;
             *)
                 word=${line%%$'\t'*}
@@ -15,7 +16,7 @@ _PROGRAM() {
                 ;;
         esac
     done
-    _describe -t words PROGRAM candidates
+    _describe -t words PROGRAM candidates "${options[@]}"
 }
 
 # zsh calls the function itself if the file is in $fpath.

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::history::Span;
 use crate::commands::selection::Selection;
+use crate::output::shown;
 use crate::terminal;
 
 /// Number of deletions in the summary.
@@ -37,6 +38,16 @@ struct Changes {
     deleted: u64,
     /// The only key, or the prefix that all keys share.
     prefix: Vec<u8>,
+    /// The origin of the first revision. Only the archived log has it.
+    origin: Option<Origin>,
+}
+
+/// When a revision was written, and by whom.
+#[derive(Clone)]
+pub(super) struct Origin {
+    pub(super) time: String,
+    /// Empty without authentication, and for the expiry of a lease.
+    pub(super) user: String,
 }
 
 impl Changes {
@@ -63,28 +74,40 @@ impl Changes {
     }
 
     fn json(&self) -> Value {
-        json!({
+        let mut json = json!({
             "before": self.first - 1,
             "revision": self.last,
             "created": self.created,
             "updated": self.updated,
             "deleted": self.deleted,
             "prefix": STANDARD.encode(&self.prefix),
-        })
+        });
+        if let Some(Origin { time, user }) = &self.origin {
+            (json["time"], json["user"]) = (time.as_str().into(), user.as_str().into());
+        }
+        json
     }
 
     fn line(&self) -> String {
         let Self { first, last, created, updated, deleted, .. } = self;
+        let origin = self.origin.as_ref().map_or(String::new(), |Origin { time, user }| {
+            let user = if user.is_empty() { "-".into() } else { shown::key(user.as_bytes()) };
+            format!("{time:<24}  {user:<12}")
+        });
         format!(
-            "{:>10} {last:>10} {created:>8} {updated:>8} {deleted:>8}  {}",
+            "{origin}{:>10} {last:>10} {created:>8} {updated:>8} {deleted:>8}  {}",
             first - 1,
             self.keys()
         )
     }
-}
 
-/// The columns of [`Changes::line`].
-const HEADER: &str = "    BEFORE   REVISION  CREATED  UPDATED  DELETED  KEYS";
+    /// Returns the names of the columns of [`Changes::line`].
+    fn header(&self) -> String {
+        let origin =
+            if self.origin.is_some() { "TIME                      USER        " } else { "" };
+        format!("{origin}    BEFORE   REVISION  CREATED  UPDATED  DELETED  KEYS")
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Report {
@@ -99,6 +122,8 @@ pub(super) struct Report {
     /// The largest deletions, in descending order.
     largest: Vec<Changes>,
     total: Changes,
+    /// The origin of the events that are recorded next.
+    pub(super) origin: Option<Origin>,
 }
 
 impl Report {
@@ -117,6 +142,7 @@ impl Report {
             first: revision,
             last: revision,
             prefix: kv.key.to_vec(),
+            origin: self.origin.clone(),
             ..Changes::default()
         };
         match kind {
@@ -143,6 +169,12 @@ impl Report {
             self.print(&changes);
         }
         if changes.count() == 1 && changes.deleted == 1 {
+            // The archived log spans days, and a line names one user.
+            if let (Some(earlier), Some(later)) = (&self.series.origin, &changes.origin)
+                && (earlier.user != later.user || changes.first != self.series.last + 1)
+            {
+                self.end_series();
+            }
             self.series.add(&changes);
         } else {
             self.end_series();
@@ -166,27 +198,28 @@ impl Report {
 
     fn print(&mut self, changes: &Changes) {
         if self.is_json {
-            return terminal::out_line(&changes.json().to_string());
+            return terminal::out_line(&gotext::escape_controls(&changes.json().to_string()));
         }
         if !self.has_header {
-            terminal::out_line(HEADER);
+            terminal::out_line(&changes.header());
             self.has_header = true;
         }
         terminal::out_line(&changes.line());
     }
 
-    /// Prints the last revision and the summary.
+    /// Prints the last revision and the summary. `undo` has the flags of `revert` that undo a line.
     pub(super) fn finish(
         mut self,
         selection: &Selection,
         span: &Span,
         termination: Option<Termination>,
+        undo: &str,
     ) {
         self.end_revision();
         self.end_series();
         terminal::out_line(&match self.is_json {
             true => self.summary_json(span, termination).to_string(),
-            false => self.summary_text(selection, span, termination),
+            false => self.summary_text(selection, span, termination, undo),
         });
     }
 
@@ -195,10 +228,11 @@ impl Report {
         selection: &Selection,
         span: &Span,
         termination: Option<Termination>,
+        undo: &str,
     ) -> String {
         let mut lines = Vec::new();
-        if !self.largest.is_empty() {
-            lines.push(format!("\nLargest deletions:\n{HEADER}"));
+        if let Some(largest) = self.largest.first() {
+            lines.push(format!("\nLargest deletions:\n{}", largest.header()));
             lines.extend(self.largest.iter().map(Changes::line));
         }
         if self.has_header {
@@ -214,7 +248,7 @@ impl Report {
         }
         if is_compacted {
             lines.push(format!(
-                "The changes up to revision {} have been compacted. To undo those, revert needs --from-backup.",
+                "The changes up to revision {} have been compacted. To list or undo those, add --from-backup.",
                 first - 1
             ));
         }
@@ -226,9 +260,7 @@ impl Report {
             Some(Termination::BeganEarlier) => lines.push(format!(
                 "The namespace became Terminating before revision {first}. To bring it back, revert to a point before that change."
             )),
-            None if self.has_header => lines.push(
-                "To undo a line, run revert with --to-revision BEFORE --keep-changes-after REVISION.".to_owned(),
-            ),
+            None if self.has_header => lines.push(format!("To undo a line, run revert with {undo}.")),
             None => {}
         }
         lines.join("\n")

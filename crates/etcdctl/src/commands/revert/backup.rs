@@ -2,17 +2,16 @@
 
 use cmdline::Flags;
 use etcdutl::Database;
-use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::etcdserverpb::RangeRequest;
 
-use super::cluster::{Cluster, explain};
 use super::settings::Settings;
+use crate::commands::bulk::cluster::{Cluster, explain};
+use crate::commands::bulk::pages::ReadBackup;
 use crate::commands::errors::may_pass;
 use crate::{Failure, terminal};
 
-type Read = dyn Fn(&RangeRequest) -> Result<RangeResponse, Failure>;
-
 pub(super) struct Backup {
-    read: Box<Read>,
+    pub(super) read: Box<ReadBackup>,
     /// Keeps the temporary file open.
     _database: Database,
 }
@@ -77,10 +76,6 @@ impl Backup {
             page.into_response().map_err(unreadable)
         };
         Ok(Self { read: Box::new(read), _database: database })
-    }
-
-    pub(super) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Failure> {
-        (self.read)(request)
     }
 }
 

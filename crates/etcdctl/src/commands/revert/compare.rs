@@ -4,14 +4,15 @@ use bytes::Bytes;
 use gotext::strconv;
 
 use super::backup::{Backup, other_cluster};
-use super::cluster::Cluster;
 use super::deletions::Deletions;
-use super::pages::{PageError, Pages, Source};
-use super::plan::{Diverged, Pair, Rules, Verdict};
+use super::plan::{Diverged, Pair, Rules};
 use super::report::Progress;
 use super::settings::Settings;
-use super::spool::{Spool, Steps};
 use crate::Failure;
+use crate::commands::bulk::cluster::Cluster;
+use crate::commands::bulk::pages::{PageError, Pages, Source};
+use crate::commands::bulk::spool::{Spool, Steps};
+use crate::commands::bulk::step::Verdict;
 use crate::globals::Globals;
 
 pub(super) struct Compared {
@@ -33,7 +34,8 @@ pub(super) async fn compare(
     rules: &Rules,
     start: i64,
 ) -> Result<Compared, Failure> {
-    let old_source = backup.as_ref().map_or(Source::Cluster(cluster), Source::Backup);
+    let old_source =
+        backup.as_ref().map_or(Source::Cluster(cluster), |backup| Source::Backup(&backup.read));
     let selection = &settings.selection;
     let mut old = Pages::new(old_source, selection, settings.target);
     let mut now = Pages::new(Source::Cluster(cluster), selection, start);

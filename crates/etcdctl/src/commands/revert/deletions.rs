@@ -12,9 +12,9 @@ use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::event::EventType;
 use rpc::errors::Error as Etcd;
 
-use super::cluster::{Cluster, explain};
 use crate::Failure;
 use crate::commands::Outcome;
+use crate::commands::bulk::cluster::{Cluster, explain};
 use crate::commands::changes::history::History;
 use crate::commands::selection::Selection;
 use crate::globals::Globals;

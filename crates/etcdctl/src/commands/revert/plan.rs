@@ -4,53 +4,7 @@ use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 
 use super::settings::Settings;
-
-/// The decision on a key, or its result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Verdict {
-    /// The key was deleted, and is written again.
-    Restore,
-    /// The key gets its old value and lease.
-    Overwrite,
-    /// The key is new, and `--delete-new` deletes it.
-    Delete,
-    /// The key is new, and stays.
-    Keep,
-    /// The key has its old value and lease already.
-    Unchanged,
-    /// Skipped: another client changed the key.
-    Changed,
-    /// Skipped: the key's old lease has expired or was revoked.
-    LeaseGone,
-    /// Skipped: the server refuses a transaction with only this key for its size.
-    TooLarge,
-    /// The command stopped without learning whether the key was written.
-    Unknown,
-    /// The command stopped before it wrote the key.
-    Left,
-}
-
-impl Verdict {
-    pub(super) const WRITES: [Self; 3] = [Self::Restore, Self::Overwrite, Self::Delete];
-    pub(super) const SKIPS: [Self; 3] = [Self::Changed, Self::LeaseGone, Self::TooLarge];
-
-    pub(super) fn is_write(self) -> bool {
-        Self::WRITES.contains(&self)
-    }
-}
-
-/// The decision on a key, with the data for writing it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Step {
-    pub(super) verdict: Verdict,
-    pub(super) key: Bytes,
-    /// The value to put; empty unless the step puts.
-    pub(super) value: Bytes,
-    /// The lease to attach; 0 for none.
-    pub(super) lease: i64,
-    /// The `mod_revision` that the key must still have; 0 if it must not exist.
-    pub(super) guard: i64,
-}
+use crate::commands::bulk::step::{Step, Verdict};
 
 /// A key on both sides of the comparison.
 #[derive(Debug)]

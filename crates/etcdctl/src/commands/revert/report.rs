@@ -9,9 +9,10 @@ use base64::engine::general_purpose::STANDARD;
 use gotext::strconv;
 use serde_json::{Map, Value, json};
 
-use super::plan::Verdict;
 use super::settings::Settings;
 use crate::commands::Outcome;
+use crate::commands::bulk::step::Verdict;
+use crate::commands::bulk::write;
 use crate::{Exit, Failure, terminal};
 
 /// Exit code of a revert that reached its end, but skipped keys.
@@ -82,11 +83,29 @@ impl Report {
         }
     }
 
-    pub(super) fn wrote_at(&mut self, revision: Option<i64>) {
+    /// Prints the summary. `error` is the reason for an early stop.
+    pub(super) fn finish(mut self, error: Option<String>) -> Outcome {
+        self.summary.error = error;
+        let text = if self.is_json { self.summary.json().to_string() } else { self.summary.text() };
+        if !self.print(&text) {
+            terminal::error_line(&text);
+        }
+        let summary = self.summary;
+        let exit = summary.exit();
+        if matches!(exit, Exit::Success) {
+            Ok(())
+        } else {
+            Err(Failure { exit, text: summary.error })
+        }
+    }
+}
+
+impl write::Report for Report {
+    fn wrote_at(&mut self, revision: Option<i64>) {
         self.summary.last_revision = revision;
     }
 
-    pub(super) fn record(&mut self, verdict: Verdict, key: &[u8]) {
+    fn record(&mut self, verdict: Verdict, key: &[u8]) {
         self.summary.add(verdict, key);
         let is_problem = Verdict::SKIPS.contains(&verdict) || verdict == Verdict::Unknown;
         if is_problem || self.is_verbose {
@@ -102,22 +121,6 @@ impl Report {
             let (summary, planned) = (&self.summary, self.planned_writes);
             self.progress
                 .show(|| format!("Reverted {} of {planned} keys", summary.sum(&Verdict::WRITES)));
-        }
-    }
-
-    /// Prints the summary. `error` is the reason for an early stop.
-    pub(super) fn finish(mut self, error: Option<String>) -> Outcome {
-        self.summary.error = error;
-        let text = if self.is_json { self.summary.json().to_string() } else { self.summary.text() };
-        if !self.print(&text) {
-            terminal::error_line(&text);
-        }
-        let summary = self.summary;
-        let exit = summary.exit();
-        if matches!(exit, Exit::Success) {
-            Ok(())
-        } else {
-            Err(Failure { exit, text: summary.error })
         }
     }
 }
@@ -289,6 +292,7 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::bulk::write::Report as _;
     use crate::commands::selection::Selection;
 
     fn summary(verdicts: &[Verdict], error: Option<&str>) -> Summary {

@@ -25,7 +25,8 @@ pub fn normalise(text: &str, names: &Names) -> String {
         let is_repeated =
             line.starts_with("\"RaftTerm\" : ") && previous.starts_with("\"RaftIndex\" : ");
         previous = line;
-        if is_repeated {
+        // Our etcdctl explains some errors in a line before them.
+        if is_repeated || line.starts_with("Hint: ") {
             continue;
         }
         if let Some(events) = watch_events(line) {

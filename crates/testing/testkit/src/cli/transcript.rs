@@ -83,6 +83,10 @@ impl Runner<'_> {
             Step::Each(call) => {
                 let mut block = String::new();
                 for format in ["simple", "json", "fields", "table"] {
+                    // Only our etcdctl has a table for `get`.
+                    if format == "table" && call.args.first().is_some_and(|word| word == "get") {
+                        continue;
+                    }
                     let mut call = call.clone();
                     call.args.extend(["-w".to_owned(), format.to_owned()]);
                     block.push_str(&self.run(self.session.etcdctl, true, &call)?);

@@ -14,6 +14,7 @@ use testkit::programs;
 mod check;
 mod endpoints;
 mod input;
+mod keys;
 mod later_versions;
 mod make_mirror;
 mod members;

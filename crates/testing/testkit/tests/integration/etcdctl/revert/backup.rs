@@ -91,3 +91,51 @@ fn revert_reads_a_compacted_revision_from_the_archived_log() {
     let other = Server::ours(&["--initial-cluster-token=other"]);
     check(other.revert(revision, &backup), 1, &["its cluster id is", "--allow-other-cluster"]);
 }
+
+#[test]
+fn changes_lists_compacted_deletions_with_their_users_also_from_before_a_recovery() {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("--backup-url={}", store.path().display());
+    let flags = [&url, "--backup-log", "--backup-log-interval=1s", "--bcrypt-cost=4"];
+    let backup = format!("--from-backup={}", store.path().display());
+    let server = Server::ours(&flags);
+    for command in
+        ["user add root:pw", "user grant-role root root", "snapshot create", "put a/1 good"]
+    {
+        server.run(command);
+    }
+    // The logs of two full backups overlap.
+    for command in ["snapshot create", "put a/2 good", "put b other", "auth enable"] {
+        server.run(command);
+    }
+    for command in ["del a/ --prefix", "compaction --current", "auth disable"] {
+        server.run(&format!("--user=root:pw {command}"));
+    }
+    let changes = |server: &Server, flags: &str| {
+        finish(server.command(&format!("changes --prefix=a/ {backup} {flags}"))).1
+    };
+    let lines = |server: &Server| -> Vec<Value> {
+        let listed = changes(server, "--write-out=json");
+        let objects = listed.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        objects.filter(|object| object["time"].is_string()).collect()
+    };
+    until("the deletion is archived", || lines(&server).iter().any(|line| line["deleted"] == 2));
+    let listed = lines(&server);
+    let revisions: Vec<_> = listed.iter().map(|line| line["revision"].as_i64().unwrap()).collect();
+    assert_eq!(revisions, [2, 3, 5]);
+    assert_eq!((&listed[1]["user"], &listed[2]["user"]), (&"".into(), &"root".into()));
+
+    let Server { member, folder } = server;
+    member.stop().unwrap();
+    let (programs, new) = (programs::ours().unwrap(), folder.path().join("new"));
+    let mut recover = Command::new(programs.etcdutl.unwrap());
+    recover.arg("recover").arg(folder.path().join("data")).arg("--data-dir").arg(&new);
+    assert!(recover.timed_output().unwrap().status.success());
+    let member = Member::start(&Options::new(&programs.etcd, &new).with(&flags)).unwrap();
+    let server = Server { member, folder };
+    server.run("snapshot create");
+    let undo = "--allow-other-cluster --to-revision BEFORE";
+    assert!(changes(&server, "--deletions-only").contains(undo));
+    check(server.revert(4, &backup), 1, &["--allow-other-cluster"]);
+    check(server.revert(4, &format!("{backup} --allow-other-cluster")), 0, &["2 restored"]);
+}

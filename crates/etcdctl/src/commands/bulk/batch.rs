@@ -18,7 +18,7 @@ use proto::etcdserverpb::{Compare, RequestOp, TxnRequest, TxnResponse};
 use proto::mvccpb::KeyValue;
 use rpc::errors::Error as Etcd;
 
-use super::plan::{Step, Verdict};
+use super::step::{Step, Verdict};
 use crate::commands::errors::{is_too_large, may_pass};
 
 /// The default of the server's `--max-txn-ops`.

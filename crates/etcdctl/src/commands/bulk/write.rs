@@ -1,15 +1,22 @@
-//! The second phase: sends the transactions of a [`Batch`], one at a time.
+//! Sends the transactions of a [`Batch`], one at a time.
 
 use std::collections::BTreeMap;
 
 use super::batch::{Batch, Next};
 use super::cluster::{Cluster, Outage, explain};
-use super::plan::{Step, Verdict};
-use super::report::Report;
 use super::spool::Steps;
+use super::step::{Step, Verdict};
 
 /// Number of leases whose state is remembered. Every key may have a lease of its own.
 const LEASES_MAX: usize = 10_000;
+
+/// Receives the result of each step.
+pub(crate) trait Report {
+    fn record(&mut self, verdict: Verdict, key: &[u8]);
+
+    /// Receives the newest revision that the command has written.
+    fn wrote_at(&mut self, _revision: Option<i64>) {}
+}
 
 struct Writer<'a> {
     cluster: &'a Cluster,
@@ -17,15 +24,15 @@ struct Writer<'a> {
     batch: Batch,
     /// Whether each lease existed when it was looked up.
     leases: BTreeMap<i64, bool>,
-    report: &'a mut Report,
+    report: &'a mut dyn Report,
 }
 
 /// Carries out the steps, and reports a result for each. Returns the reason if it stops early.
-pub(super) async fn write(
+pub(crate) async fn write(
     cluster: &Cluster,
     steps: Steps,
     is_dry_run: bool,
-    report: &mut Report,
+    report: &mut dyn Report,
 ) -> Result<(), String> {
     let mut writer =
         Writer { cluster, steps, batch: Batch::new(), leases: BTreeMap::new(), report };
@@ -97,7 +104,7 @@ impl Writer<'_> {
                     {
                         let (first, last) = (first.escape_ascii(), last.escape_ascii());
                         crate::terminal::error_line(&format!(
-                            "Warning: a request had to be repeated. If the keys from {first} to {last} are all deleted again soon, its original may still restore them."
+                            "Warning: a request had to be repeated. If the keys from {first} to {last} are all deleted again soon, its original may still write them."
                         ));
                     }
                     self.batch.on_response(&response).map_err(|error| error.to_string())?;

@@ -8,7 +8,6 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::mvccpb::KeyValue;
 use rpc::errors::Error as Etcd;
 
-use super::backup::Backup;
 use super::cluster::{Cluster, explain};
 use crate::Failure;
 use crate::commands::errors::is_too_large;
@@ -19,20 +18,23 @@ const SMALL_PAGE_KEYS: usize = 16;
 
 /// etcd counts the rest of the range for every page, so small pages are slow. But a server builds the whole response even if the
 /// values suddenly become large.
-const PAGE_KEYS_MAX: usize = 2000;
+const PAGE_KEYS_MAX: usize = 30_000;
 
 /// Pages are resized towards this size.
-const PAGE_BYTES: usize = 1 << 20;
+const PAGE_BYTES: usize = 8 << 20;
 
 /// A larger response is dropped unread, and a smaller page is requested.
-const PAGE_BYTES_MAX: usize = 8 << 20;
+const PAGE_BYTES_MAX: usize = 32 << 20;
 
-pub(super) enum Source<'a> {
+/// Reads a page from a backup.
+pub(crate) type ReadBackup = dyn Fn(&RangeRequest) -> Result<RangeResponse, Failure>;
+
+pub(crate) enum Source<'a> {
     Cluster(&'a Cluster),
-    Backup(&'a Backup),
+    Backup(&'a ReadBackup),
 }
 
-pub(super) struct Pages<'a> {
+pub(crate) struct Pages<'a> {
     source: Source<'a>,
     selection: &'a Selection,
     /// The ranges after the current one.
@@ -45,13 +47,30 @@ pub(super) struct Pages<'a> {
     has_more: bool,
 }
 
-pub(super) enum PageError {
+pub(crate) enum PageError {
     Compacted,
     Other(Failure),
 }
 
+impl From<PageError> for Failure {
+    fn from(error: PageError) -> Self {
+        match error {
+            PageError::Compacted => Self::error(
+                "the revision that is being read has been compacted; run the command again at the current revision",
+            ),
+            PageError::Other(failure) => failure,
+        }
+    }
+}
+
 impl<'a> Pages<'a> {
-    pub(super) fn new(source: Source<'a>, selection: &'a Selection, revision: i64) -> Self {
+    /// Reads one range of the cluster.
+    pub(crate) fn of_range(cluster: &'a Cluster, range: (Bytes, Bytes), revision: i64) -> Self {
+        let all = Self::new(Source::Cluster(cluster), &Selection::All, revision);
+        Self { ranges: [range].into(), ..all }
+    }
+
+    pub(crate) fn new(source: Source<'a>, selection: &'a Selection, revision: i64) -> Self {
         Self {
             source,
             selection,
@@ -63,17 +82,23 @@ impl<'a> Pages<'a> {
         }
     }
 
-    pub(super) fn revision(&self) -> i64 {
+    /// Leaves out the values.
+    pub(crate) fn keys_only(mut self) -> Self {
+        self.request.keys_only = true;
+        self
+    }
+
+    pub(crate) fn revision(&self) -> i64 {
         self.request.revision
     }
 
     /// Reads the remaining pages at the newest revision.
-    pub(super) fn move_to_newest(&mut self) {
+    pub(crate) fn move_to_newest(&mut self) {
         self.request.revision = 0;
     }
 
     /// Returns the next key without consuming it; `None` at the end.
-    pub(super) async fn peek(&mut self) -> Result<Option<Bytes>, PageError> {
+    pub(crate) async fn peek(&mut self) -> Result<Option<Bytes>, PageError> {
         while self.page.is_empty() {
             if !self.has_more {
                 let Some((key, range_end)) = self.ranges.pop_front() else { break };
@@ -88,15 +113,34 @@ impl<'a> Pages<'a> {
     }
 
     /// Consumes the key that [`Pages::peek`] has returned, if it is `key`.
-    pub(super) fn take(&mut self, key: &Bytes) -> Option<KeyValue> {
+    pub(crate) fn take(&mut self, key: &Bytes) -> Option<KeyValue> {
         self.page.pop_front_if(|kv| kv.key == key)
+    }
+
+    /// Consumes the next key; `None` at the end.
+    pub(crate) async fn next(&mut self) -> Result<Option<KeyValue>, PageError> {
+        self.peek().await?;
+        Ok(self.page.pop_front())
+    }
+
+    /// Skips the keys before `key`, and consumes that key if it exists. Pages that have only skipped keys are not read.
+    pub(crate) async fn find(&mut self, key: &Bytes) -> Result<Option<KeyValue>, PageError> {
+        loop {
+            while self.page.pop_front_if(|kv| kv.key < key).is_some() {}
+            if self.page.is_empty() && self.has_more && key > &self.request.key {
+                self.request.key = key.clone();
+            }
+            if self.peek().await?.is_none_or(|next| next >= key) {
+                return Ok(self.take(key));
+            }
+        }
     }
 
     async fn fetch(&mut self) -> Result<RangeResponse, PageError> {
         let cluster = match self.source {
             Source::Cluster(cluster) => cluster,
             Source::Backup(backup) => {
-                return backup.range(&self.limited(SMALL_PAGE_KEYS)).map_err(PageError::Other);
+                return backup(&self.limited(SMALL_PAGE_KEYS)).map_err(PageError::Other);
             }
         };
         loop {
@@ -158,7 +202,7 @@ mod tests {
     #[test]
     fn pages_grow_gradually_and_shrink_at_once() {
         assert_eq!(next_page_keys(16, 0), 64);
-        assert_eq!(next_page_keys(1024, 1000), PAGE_KEYS_MAX);
+        assert_eq!(next_page_keys(16_384, 1000), PAGE_KEYS_MAX);
         assert_eq!(next_page_keys(1024, 8 * PAGE_BYTES), 128);
         assert_eq!(next_page_keys(1, 8 * PAGE_BYTES), 1);
     }

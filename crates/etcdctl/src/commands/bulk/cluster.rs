@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::Client;
 use ids::ClusterId;
 use proto::etcdserverpb::{RangeRequest, ResponseHeader};
 use rpc::errors::Error as Etcd;
 use tokio::time::Instant;
 
-use super::settings::Settings;
 use crate::Failure;
 use crate::commands::concurrency::Interrupted;
 use crate::commands::errors::may_pass;
@@ -18,37 +18,41 @@ use crate::terminal;
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-pub(super) struct Cluster {
-    pub(super) client: Client,
-    pub(super) id: u64,
+pub(crate) struct Cluster {
+    pub(crate) client: Client,
+    pub(crate) id: u64,
     interrupted: Option<Interrupted>,
 }
 
 /// The time of the first of consecutive failures.
 #[derive(Default)]
-pub(super) struct Outage(Option<Instant>);
+pub(crate) struct Outage(Option<Instant>);
 
 impl Cluster {
-    /// Returns the cluster and its revision. This call is not repeated, so that wrong endpoints fail as in other commands.
-    pub(super) async fn open(client: Client, settings: &Settings) -> Result<(Self, i64), Failure> {
-        let (key, range_end) = settings.selection.ranges().remove(0);
+    /// Returns the cluster, its revision, and the number of keys in a range. This call is not repeated, so that wrong endpoints fail as in
+    /// other commands.
+    pub(crate) async fn open(
+        client: Client,
+        (key, range_end): (Bytes, Bytes),
+    ) -> Result<(Self, i64, u64), Failure> {
         let count = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
         let response = client.range(count).await;
         let response = response.map_err(|error| Failure::error(explain(&error)))?;
         let header = response.header.unwrap_or_default();
-        Ok((Self { client, id: header.cluster_id, interrupted: None }, header.revision))
+        let cluster = Self { client, id: header.cluster_id, interrupted: None };
+        Ok((cluster, header.revision, response.count.unsigned_abs()))
     }
 
-    pub(super) fn stop_on(&mut self, interrupted: Interrupted) {
+    pub(crate) fn stop_on(&mut self, interrupted: Interrupted) {
         self.interrupted = Some(interrupted);
     }
 
-    pub(super) fn is_interrupted(&self) -> bool {
+    pub(crate) fn is_interrupted(&self) -> bool {
         self.interrupted.as_ref().is_some_and(|interrupted| *interrupted.borrow())
     }
 
     /// Fails if a response is from another cluster than the first one.
-    pub(super) fn check(&self, header: Option<&ResponseHeader>) -> Result<(), String> {
+    pub(crate) fn check(&self, header: Option<&ResponseHeader>) -> Result<(), String> {
         match header.map(|header| header.cluster_id) {
             Some(id) if id != self.id => Err(format!(
                 "the endpoints belong to different clusters, {} and {}: check --endpoints",
@@ -60,7 +64,7 @@ impl Cluster {
     }
 
     /// Repeats a read while the cluster is unavailable.
-    pub(super) async fn read<T>(
+    pub(crate) async fn read<T>(
         &self,
         call: impl AsyncFn(&Client) -> client::Result<T>,
     ) -> client::Result<T> {
@@ -74,7 +78,7 @@ impl Cluster {
     }
 
     /// Waits before the next attempt. Returns `error` if there is none.
-    pub(super) async fn pause(
+    pub(crate) async fn pause(
         &self,
         outage: &mut Outage,
         error: client::Error,
@@ -93,18 +97,16 @@ impl Cluster {
         Ok(())
     }
 
-    pub(super) async fn has_lease(&self, id: i64) -> client::Result<bool> {
+    pub(crate) async fn has_lease(&self, id: i64) -> client::Result<bool> {
         let response = self.read(async |client| client.lease_time_to_live(id, false).await).await?;
         Ok(response.ttl >= 0)
     }
 }
 
 /// Returns the text of an error, with the reason for a timeout or with advice.
-pub(super) fn explain(error: &client::Error) -> String {
+pub(crate) fn explain(error: &client::Error) -> String {
     let text = error.to_string();
-    let advice = if error.etcd() == Some(Etcd::PermissionDenied) {
-        "the user needs read and write permission for the whole prefix".to_owned()
-    } else if error.etcd() == Some(Etcd::NoSpace) {
+    let advice = if error.etcd() == Some(Etcd::NoSpace) {
         "free space or raise the quota, then run 'etcdctl alarm disarm'".to_owned()
     } else if text.contains(&error.message()) {
         return text;

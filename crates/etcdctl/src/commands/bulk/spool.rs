@@ -11,27 +11,27 @@ use prost::Message as _;
 use proto::mvccpb::KeyValue;
 use tempfile::SpooledTempFile;
 
-use super::plan::{Step, Verdict};
+use super::step::{Step, Verdict};
 use crate::Failure;
 
-/// Small reverts need no writable directory, which a container may not have.
+/// Small jobs need no writable directory, which a container may not have.
 const MEMORY_BYTES_MAX: usize = 8 << 20;
 
 /// The verdicts that the comparison produces for keys that differ.
 const VERDICTS: [Verdict; 5] =
     [Verdict::Restore, Verdict::Overwrite, Verdict::Delete, Verdict::Keep, Verdict::Changed];
 
-pub(super) struct Spool(BufWriter<SpooledTempFile>);
+pub(crate) struct Spool(BufWriter<SpooledTempFile>);
 
 /// The steps of a [`Spool`], in their order.
-pub(super) struct Steps(BufReader<SpooledTempFile>);
+pub(crate) struct Steps(BufReader<SpooledTempFile>);
 
 impl Spool {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self(BufWriter::new(SpooledTempFile::new_in(MEMORY_BYTES_MAX, directory())))
     }
 
-    pub(super) fn push(&mut self, step: Step) -> Result<(), Failure> {
+    pub(crate) fn push(&mut self, step: Step) -> Result<(), Failure> {
         let Step { verdict, key, value, lease, guard } = step;
         let index = VERDICTS.iter().position(|known| *known == verdict);
         let index = index.expect("the comparison produces only these verdicts");
@@ -43,7 +43,7 @@ impl Spool {
             .map_err(write_failure)
     }
 
-    pub(super) fn finish(self) -> Result<Steps, Failure> {
+    pub(crate) fn finish(self) -> Result<Steps, Failure> {
         let mut file = self.0.into_inner().map_err(|error| write_failure(error.into_error()))?;
         file.rewind().map_err(write_failure)?;
         Ok(Steps(BufReader::new(file)))
@@ -51,7 +51,7 @@ impl Spool {
 }
 
 impl Steps {
-    pub(super) fn next_step(&mut self) -> Result<Option<Step>, String> {
+    pub(crate) fn next_step(&mut self) -> Result<Option<Step>, String> {
         self.read().map_err(|error| format!("read the temporary file: {error}"))
     }
 
@@ -74,14 +74,14 @@ impl Steps {
     }
 }
 
-/// The default is that of `etcdutl`: `/tmp` is often in memory.
-fn directory() -> PathBuf {
+/// Returns the directory for temporary files. The default is that of `etcdutl`: `/tmp` is often in memory.
+pub(crate) fn directory() -> PathBuf {
     std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
-fn write_failure(error: io::Error) -> Failure {
+pub(crate) fn write_failure(error: io::Error) -> Failure {
     Failure::error(format!(
-        "write a temporary file in {}: {}; nothing was changed. Set TMPDIR to a directory with room for the old values",
+        "write a temporary file in {}: {}; nothing was changed. Set TMPDIR to a directory with room for the values",
         directory().display(),
         gotext::system_error(&error)
     ))
