@@ -61,14 +61,6 @@ tests:
       - { series: 'retcd_tls_expiry_timestamp_seconds{job="bad", instance="m1", flag="cert-file"}', values: 12000+0x180 }
       - { series: 'retcd_tls_file_unusable{job="good", instance="m1", flag="cert-file"}', values: 0+0x180 }
       - { series: 'retcd_tls_file_unusable{job="bad", instance="m1", flag="cert-file"}', values: 1+0x180 }
-    alert_rule_test:
-      - alertname: RetcdMemberStuck
-        eval_time: 3h
-        exp_alerts:
-          - exp_labels: { job: bad, instance: m1, severity: critical }
-            exp_annotations:
-              summary: m1 is stuck, and sends its clients to other members. Check its link to m2. Run etcdctl doctor.
-              runbook: /usr/share/retcd/docs/reference/stuck-members.md
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 3h
@@ -99,6 +91,13 @@ tests:
         eval_time: 20m
         exp_samples: []
     alert_rule_test:
+      - alertname: RetcdMemberStuck
+        eval_time: 3h
+        exp_alerts:
+          - exp_labels: { job: bad, instance: m1, severity: critical }
+            exp_annotations:
+              summary: m1 is stuck, and sends its clients to other members. Check its link to m2. Run etcdctl doctor.
+              runbook: /usr/share/retcd/docs/reference/stuck-members.md
       - alertname: RetcdRateLimitExceeded
         eval_time: 3h
         exp_alerts:
