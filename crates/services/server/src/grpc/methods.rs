@@ -154,7 +154,7 @@ pub(super) enum CatchUp {
 pub(super) enum Hold {
     /// The call concerns this member, changes the membership, or is a stream.
     Never,
-    /// Those that write. The handler holds a linearizable read itself, whenever it has begun.
+    /// Only the requests that write. The handler holds a linearizable read itself, whenever it has begun.
     Writes,
     /// All that are not serializable.
     Always,
