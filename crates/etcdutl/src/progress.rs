@@ -72,7 +72,7 @@ pub async fn during<T>(job: &str, work: impl Future<Output = T>) -> T {
     work.await
 }
 
-/// Removes the lines while `print` writes to the terminal.
+/// Removes the lines while `print` writes to the terminal. It holds a lock, so `print` must not call it again.
 pub fn suspend<T>(print: impl FnOnce() -> T) -> T {
     LINES.suspend(print)
 }

@@ -145,8 +145,7 @@ impl Report for Results {
             | Verdict::LeaseGone
             | Verdict::Left => return,
         };
-        let line = format!("{label:<9} {}", shown::key(key));
-        etcdutl::progress::suspend(|| self.output.line(line.as_bytes()));
+        self.output.line(format!("{label:<9} {}", shown::key(key)).as_bytes());
     }
 }
 

@@ -4,7 +4,7 @@
 //! So a stuck member responds with that text, and the client's next attempt goes to another member.
 //!
 //! A write is held before its handler starts, and the hold owns the request. A write that has passed is never handed back, whatever
-//! happens to it. A linearizable read is handed back while it waits for its read index.
+//! happens to it. A linearizable read is handed back while it waits for its read index, and a [`login`] at any stage.
 //!
 //! Only clients that send `client-api-version` are known to repeat such a call. The writes of other clients wait in
 //! [`RaftNode::propose`](crate::state::RaftNode::propose).
