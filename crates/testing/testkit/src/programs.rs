@@ -247,6 +247,7 @@ mod tests {
     fn test_binary_finds_the_folder_of_its_profile() {
         let exe = std::env::current_exe().unwrap();
         let folder = output_folder(&exe).unwrap();
-        assert!(folder.with_file_name("CACHEDIR.TAG").is_file(), "{}", folder.display());
+        assert_ne!(Some(folder), exe.parent());
+        assert!(folder.join("build").is_dir(), "{}", folder.display());
     }
 }

@@ -22,6 +22,10 @@ use tokio::sync::Notify;
 const HEALTHY: usize = 0;
 const SICK: usize = 1;
 
+/// The healthy members must keep their leader on a busy machine: without one, they rightly cancel the watches that move to them.
+const FLAGS: [&str; 4] =
+    ["--unsafe-no-fsync", "--heartbeat-interval=200", "--election-timeout=2000", "--bcrypt-cost=4"];
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fault {
     FollowerIsCutOff,
@@ -63,7 +67,7 @@ fn run(kinds: &str, is_secure: bool, fault: Fault) {
     let folder = tempfile::tempdir().unwrap();
     let config = Config {
         kinds: Kind::parse_list(kinds).unwrap(),
-        flags: vec!["--bcrypt-cost=4".to_owned()],
+        flags: FLAGS.map(str::to_owned).into(),
         folder: folder.path().to_owned(),
         is_proxied: true,
         has_disks: false,
