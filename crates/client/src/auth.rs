@@ -26,7 +26,7 @@ calls! {
     /// Returns whether authentication is on.
     auth_status(Repeatable, AuthStatusRequest) -> AuthStatusResponse;
     /// Exchanges a password for a token. Clients with a user do so by themselves.
-    authenticate(NonRepeatable, AuthenticateRequest) -> AuthenticateResponse;
+    authenticate(Repeatable, AuthenticateRequest) -> AuthenticateResponse;
     /// Adds a user.
     user_add(NonRepeatable, AuthUserAddRequest) -> AuthUserAddResponse;
     /// Returns the roles of a user.
