@@ -163,6 +163,9 @@ fn of_permission(invocation: &Invocation<'_>, user: Option<String>) -> String {
 /// Describes the keys of a command.
 fn keys(invocation: &Invocation<'_>, name: &str) -> String {
     let flags = &invocation.flags;
+    if flags.is_given("kubernetes-namespace") {
+        return "all keys below --kubernetes-prefix".to_owned();
+    }
     let count = operand::of(invocation).iter().filter(|operand| **operand == Operand::Key).count();
     let mut keys: Vec<String> =
         invocation.arguments.iter().take(count).map(|key| strconv::quote(key)).collect();

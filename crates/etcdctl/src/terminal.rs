@@ -33,8 +33,12 @@ pub(crate) fn out_shown(bytes: &[u8]) {
 
 /// Writes to standard output, for a command that must not end halfway.
 pub(crate) fn try_out(bytes: &[u8]) -> std::io::Result<()> {
-    let mut stdout = std::io::stdout().lock();
-    stdout.write_all(bytes).and_then(|()| stdout.flush())
+    // Rust's own buffer would split the bytes at the last line end, which `Buffered` must avoid.
+    let (stdout, mut rest) = (std::io::stdout().lock(), bytes);
+    while !rest.is_empty() {
+        rest = &rest[rustix::io::retry_on_intr(|| rustix::io::write(&stdout, rest))?..];
+    }
+    Ok(())
 }
 
 pub(crate) fn out_line(line: &str) {

@@ -79,6 +79,22 @@ pub const fn flag(
     Flag { name, short: None, kind, default, help }
 }
 
+/// Joins two tables of flags, which have `N` together.
+///
+/// # Panics
+///
+/// If `N` is another number. In a constant, that fails the build.
+pub const fn join<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N] {
+    assert!(first.len() + second.len() == N);
+    let mut all = [first[0]; N];
+    let mut index = 0;
+    while index < N {
+        all[index] = if index < first.len() { first[index] } else { second[index - first.len()] };
+        index += 1;
+    }
+    all
+}
+
 impl Flag {
     /// Whether an argument, `--name` or `-n`, names this flag.
     pub fn is_named_by(&self, argument: &str) -> bool {

@@ -1,6 +1,6 @@
 //! `make-mirror`, `changes`, `revert` and `check`.
 
-use cmdline::{Flag, Kind, flag};
+use cmdline::{Flag, Kind, flag, join};
 use etcdutl::STORE_FLAGS;
 
 use super::{Command, group, leaf, switch};
@@ -33,7 +33,8 @@ pub(super) const KUBERNETES_PREFIX: Flag = flag(
     "the --etcd-prefix of the Kubernetes API server",
 );
 
-const CHANGES: &[Flag] = &[
+const CHANGES: &[Flag] = &join::<16>(&CHANGES_OWN, &STORE_FLAGS);
+const CHANGES_OWN: [Flag; 8] = [
     switch("all-keys", "list the changes of all keys, instead of those with --prefix"),
     switch("deletions-only", "leave out created and updated keys"),
     flag(
@@ -52,17 +53,10 @@ const CHANGES: &[Flag] = &[
         "list the changes of the keys with this prefix; may be repeated",
     ),
     switch("verbose", "print a line for each key, instead of each revision"),
-    STORE_FLAGS[0],
-    STORE_FLAGS[1],
-    STORE_FLAGS[2],
-    STORE_FLAGS[3],
-    STORE_FLAGS[4],
-    STORE_FLAGS[5],
-    STORE_FLAGS[6],
-    STORE_FLAGS[7],
 ];
 
-const REVERT: &[Flag] = &[
+const REVERT: &[Flag] = &join::<20>(&REVERT_OWN, &STORE_FLAGS);
+const REVERT_OWN: [Flag; 12] = [
     switch("all-keys", "revert all keys, instead of those with --prefix"),
     switch("allow-other-cluster", "accept a backup of another cluster, or from before a restore"),
     switch("delete-new", "also delete keys that did not exist at --to-revision"),
@@ -85,14 +79,6 @@ const REVERT: &[Flag] = &[
         "a time before the mistake, such as '10 minutes ago'; needs a --from-backup URL",
     ),
     switch("verbose", "list all keys that differ, not only skipped ones"),
-    STORE_FLAGS[0],
-    STORE_FLAGS[1],
-    STORE_FLAGS[2],
-    STORE_FLAGS[3],
-    STORE_FLAGS[4],
-    STORE_FLAGS[5],
-    STORE_FLAGS[6],
-    STORE_FLAGS[7],
 ];
 
 const LOAD: Flag = flag("load", Kind::Text, "s", "workload size: s, m, l or xl");

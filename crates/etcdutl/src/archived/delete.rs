@@ -1,10 +1,11 @@
 //! `snapshot prune` and `snapshot delete`. Both read back the newest backup that stays before they delete an older one.
 
 use backup_format::{Catalog, Chain, ChainId, Deletion, Part, Retention, Scope, Target};
+use cmdline::join;
 use cmdline::{Failure, Flag, Flags, Kind, flag};
 use serde_json::json;
 
-use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, join, store_failure};
+use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, store_failure};
 use crate::output::Format;
 use crate::{Invocation, Outcome, print};
 

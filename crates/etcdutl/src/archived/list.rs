@@ -3,11 +3,12 @@
 //! The catalogue needs only names and manifests. `--verify` also downloads and replays every chain, as a restore would.
 
 use backup_format::{Catalog, Chain, Damage, Encoding, Gap, PlanError, Point, Scope, Target};
+use cmdline::join;
 use cmdline::{Exit, Failure, Flag, Kind, flag};
 use serde_json::{Value, json};
 
 use super::read::ReadError;
-use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, join, temporary};
+use super::{Archive, SHORT_RETRY_TIMEOUT, STORE_FLAGS, temporary};
 use crate::output::Format;
 use crate::{Invocation, Outcome, print};
 

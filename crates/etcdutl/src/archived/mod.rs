@@ -93,18 +93,6 @@ pub const STORE_FLAGS: [Flag; 8] = [
     ),
 ];
 
-/// Joins two tables of flags, which have `N` together.
-pub(crate) const fn join<const N: usize>(first: &[Flag], second: &[Flag]) -> [Flag; N] {
-    assert!(first.len() + second.len() == N);
-    let mut all = [first[0]; N];
-    let mut index = 0;
-    while index < N {
-        all[index] = if index < first.len() { first[index] } else { second[index - first.len()] };
-        index += 1;
-    }
-    all
-}
-
 /// Whether an argument names a place with backups, instead of a snapshot file.
 pub(crate) fn is_archive(source: &[u8]) -> bool {
     backup_store::is_url(&String::from_utf8_lossy(source))

@@ -10,13 +10,14 @@ use std::sync::Arc;
 use automation::recovery::REVISION_BUMP;
 use backup_format::{MemberState, Plan, Point};
 use bootstrap::{FoundingOptions, RestoreOptions, RestoreTarget, Restored};
+use cmdline::join;
 use cmdline::{Failure, Flag, Flags};
 use serde_json::json;
 use vfs::Dir;
 
 use super::interrupt::RemoveOnSignal;
 use super::target::{POINT_FLAGS, describe, open_and_plan};
-use super::{Archive, is_archive, join, list::point_json};
+use super::{Archive, is_archive, list::point_json};
 use crate::output::Format;
 use crate::restore::{founding, free_places, log_changes};
 use crate::{Invocation, Outcome, RESTORE, print};

@@ -1,11 +1,12 @@
 //! The flags that choose a point in the archive, and the plan for it.
 
 use backup_format::{Encoding, Plan, PlanError, Target};
+use cmdline::join;
 use cmdline::{Failure, Flag, Flags, Kind, flag};
 use serde_json::json;
 
 use super::list::point_json;
-use super::{Access, Archive, CALLER, RESTORE_RETRY_TIMEOUT, STORE_FLAGS, join, time};
+use super::{Access, Archive, CALLER, RESTORE_RETRY_TIMEOUT, STORE_FLAGS, time};
 use crate::log::{self, text};
 use crate::output::Format;
 

@@ -27,9 +27,10 @@ mod restore;
 mod steps;
 mod swap;
 
+use cmdline::join;
 use cmdline::{Failure, Flag, Flags, Kind, flag};
 
-use crate::archived::{self, STORE_FLAGS, join};
+use crate::archived::{self, STORE_FLAGS};
 use crate::{Invocation, Outcome, print, terminal};
 pub(crate) use reset::{HELP as RESET_HELP, reset};
 

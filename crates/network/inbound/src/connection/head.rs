@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Uri, Version, header, response};
 use http2::Encoder;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 
 use super::http1::escape_of;
 
@@ -90,8 +91,31 @@ pub(super) fn encode_response(head: &response::Parts, encoder: &mut Encoder<'_>)
 }
 
 /// Encodes headers or trailers.
-pub(super) fn encode_headers(headers: &HeaderMap, encoder: &mut Encoder<'_>) {
+fn encode_headers(headers: &HeaderMap, encoder: &mut Encoder<'_>) {
     for (name, value) in headers {
-        encoder.field(name.as_str(), value.as_bytes());
+        if name == GRPC_MESSAGE {
+            encoder.field(GRPC_MESSAGE, &with_plain_punctuation(value.as_bytes()));
+        } else {
+            encoder.field(name.as_str(), value.as_bytes());
+        }
     }
+}
+
+/// Encodes trailers. As in etcd, a gRPC status always has a message, even if that is empty.
+pub(super) fn encode_trailers(trailers: &HeaderMap, encoder: &mut Encoder<'_>) {
+    encode_headers(trailers, encoder);
+    if trailers.contains_key("grpc-status") && !trailers.contains_key(GRPC_MESSAGE) {
+        encoder.field(GRPC_MESSAGE, b"");
+    }
+}
+
+const GRPC_MESSAGE: &str = "grpc-message";
+
+/// Escapes only those bytes of a status message that etcd escapes. tonic also escapes spaces and some punctuation, and a hand-written client
+/// may compare the message without decoding it.
+fn with_plain_punctuation(message: &[u8]) -> Vec<u8> {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    let text: Vec<u8> = percent_decode(message).collect();
+    // HTTP/2 forbids a space at either end of a value.
+    percent_encode(text.trim_ascii(), ESCAPED).flat_map(str::bytes).collect()
 }

@@ -31,7 +31,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use super::body::{BodyWriter, RequestBody};
 use super::calls::{Calls, Signal, Wakeups, Woken};
 use super::direct::{Lender, Respond};
-use super::head::{RequestHeads, encode_headers, encode_response, expects_continue};
+use super::head::{RequestHeads, encode_response, encode_trailers, expects_continue};
 use super::pings::PingPolicy;
 use super::upload_rate::UploadRate;
 use super::{
@@ -183,7 +183,7 @@ fn send_message(connection: &mut Connection, stream: u32, message: Bytes) {
     let prefix = [0, length[0], length[1], length[2], length[3]];
     connection.send_with_prefix(stream, &prefix, message);
     connection.finish(stream, |trailers| {
-        trailers.field("grpc-status", b"0");
+        trailers.field("grpc-status", b"0").field("grpc-message", b"");
     });
 }
 
@@ -437,7 +437,7 @@ where
                 }
                 Some(Ok(Err(frame))) => {
                     let trailers = frame.into_trailers().unwrap_or_default();
-                    self.connection.finish(stream, |encoder| encode_headers(&trailers, encoder));
+                    self.connection.finish(stream, |encoder| encode_trailers(&trailers, encoder));
                 }
                 Some(Err(_)) => return self.abort_response(stream),
                 None => self.connection.end(stream),

@@ -1,11 +1,15 @@
-//! Compares the bytes of HTTP/1 and WebSocket responses, and of `etcd --version`, with etcd's. Hand-written clients and installers depend on
-//! more than the specifications say. `commands` compares the outputs of `etcdctl`, and `differential` the responses over gRPC.
+//! Compares the bytes of HTTP/1, WebSocket and gRPC responses, and of `etcd --version`, with etcd's. Hand-written clients and installers depend on
+//! more than the specifications say. `commands` compares the outputs of `etcdctl`, and `differential` the decoded messages of gRPC.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use testenv::CommandExt as _;
 use testkit::member::{Member, Options, Ports};
 use testkit::{embed, programs};
@@ -29,6 +33,17 @@ const REQUESTS: &[Request] = &[
     ("PUT /v2/keys/a?value=b", "", ""),
     ("GET /v2/keys/a", "", ""),
     ("GET /v2/keys/missing", "", ""),
+];
+
+/// The path of a gRPC call, and its message in protobuf.
+const CALLS: &[(&str, &[u8])] = &[
+    ("KV/Put", b"\x0a\x01c\x12\x01d"),
+    ("KV/Range", b"\x0a\x01c"),
+    ("KV/Put", b""),
+    ("KV/Range", b"\x0a\x01c\x20\x7f"),
+    ("Lease/LeaseRevoke", b"\x08\x01"),
+    ("Lease/LeaseKeepAlive", b"\x08\x01"),
+    ("KV/Nothing", b""),
 ];
 
 const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
@@ -69,6 +84,9 @@ fn responses(program: &Path, ports: &Ports, flags: &[&str]) -> Vec<String> {
     let mut responses: Vec<String> =
         REQUESTS.iter().map(|request| exchange(&member, *request)).collect();
     responses.push(large_event_over_websocket(&member));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    responses
+        .extend(CALLS.iter().map(|(path, message)| runtime.block_on(call(&member, path, message))));
     member.stop().unwrap();
     // Go's encoder of 3.6 and later adds spaces in some builds, on purpose.
     responses.iter().map(|response| response.replace(", \"", ",\"")).collect()
@@ -139,4 +157,26 @@ fn large_event_over_websocket(member: &Member) -> String {
         format!("{:x} {}\n", head[0], String::from_utf8(read(length)).unwrap())
     };
     frame() + &frame()
+}
+
+/// Returns the headers, the body and the trailers of a gRPC call.
+async fn call(member: &Member, path: &str, message: &[u8]) -> String {
+    let socket = tokio::net::TcpStream::connect(member.endpoint()).await.unwrap();
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(socket))
+            .await
+            .unwrap();
+    tokio::spawn(connection);
+    let framed = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], message].concat();
+    let request = http::Request::post(format!("http://localhost/etcdserverpb.{path}"))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers");
+    let request = request.body(Full::new(Bytes::from(framed))).unwrap();
+    let (head, body) = sender.send_request(request).await.unwrap().into_parts();
+    let body = body.collect().await.unwrap();
+    let sorted = |headers: &http::HeaderMap| {
+        BTreeMap::from_iter(headers.iter().map(|(name, value)| (name.to_string(), value.clone())))
+    };
+    let (headers, trailers) = (sorted(&head.headers), body.trailers().map(sorted));
+    format!("{path} {}\n{headers:?}\n{:?}\n{trailers:?}", head.status, body.to_bytes())
 }

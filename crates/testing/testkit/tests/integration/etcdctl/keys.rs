@@ -1,6 +1,6 @@
 //! The commands for daily work with keys, and the hints of failed commands.
 
-use std::io::Write as _;
+use std::io::{Read as _, Write as _};
 use std::os::unix::process::CommandExt as _;
 
 use testkit::embed;
@@ -155,6 +155,44 @@ fn import_that_stops_says_what_it_has_written_and_can_be_repeated() {
     shell.ok("alarm disarm", "");
     let expected = format!("{} created, 0 overwritten, {created} unchanged.\n", 60 - created);
     assert_eq!(shell.ok("import", &file), expected);
+}
+
+#[test]
+fn export_that_is_killed_is_refused_by_import() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &[]);
+    let shell = Shell::of(&member);
+    shell.ok("import", &numbered("k", 20_000));
+    // The export blocks when the pipe is full.
+    let mut export =
+        etcdctl(&shell.endpoint, &["export", "k"]).stdout(Stdio::piped()).spawn().unwrap();
+    let (mut pipe, mut file) = (export.stdout.take().unwrap(), vec![0]);
+    pipe.read_exact(&mut file).unwrap();
+    export.kill().unwrap();
+    export.wait().unwrap();
+    pipe.read_to_end(&mut file).unwrap();
+    let (code, _, errors) = shell.run("import", &String::from_utf8(file).unwrap());
+    assert!(code == 3 && errors.contains("line "), "{errors}");
+}
+
+#[test]
+fn import_ends_if_its_output_cannot_be_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &[]);
+    let file = folder.path().join("keys.jsonl");
+    std::fs::write(&file, numbered("k", 20_000)).unwrap();
+    let mut command = etcdctl(&member.url(), &["import", "--dry-run"]);
+    command.arg(file).stdout(File::create("/dev/full").unwrap()).stderr(Stdio::piped());
+    assert!(!command.spawn().unwrap().timed_output().unwrap().status.success());
+}
+
+#[test]
+fn endpoints_flag_overrides_the_variable_for_discovery() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &[]);
+    let mut command = etcdctl(&member.url(), &["put", "k", "v", "--command-timeout=60s"]);
+    let output = command.env("ETCDCTL_DISCOVERY_SRV", "cluster.invalid").timed_output().unwrap();
+    assert_eq!((&output.stdout[..], &output.stderr[..]), (&b"OK\n"[..], &b""[..]));
 }
 
 #[test]

@@ -139,3 +139,47 @@ fn changes_lists_compacted_deletions_with_their_users_also_from_before_a_recover
     check(server.revert(4, &backup), 1, &["--allow-other-cluster"]);
     check(server.revert(4, &format!("{backup} --allow-other-cluster")), 0, &["2 restored"]);
 }
+
+#[test]
+fn changes_names_no_user_for_an_expired_lease_and_fails_if_a_backup_is_damaged() {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("--backup-url={}", store.path().display());
+    let server =
+        Server::ours(&[&url, "--backup-log", "--backup-log-interval=1s", "--bcrypt-cost=4"]);
+    for command in
+        ["user add root:pw", "user grant-role root root", "snapshot create", "auth enable"]
+    {
+        server.run(command);
+    }
+    // On a busy machine, the lease can expire before the put.
+    until("a key has a lease", || {
+        let granted = finish(server.command("--user=root:pw lease grant 3")).1;
+        let lease = granted.split(' ').nth(1).unwrap();
+        finish(server.command(&format!("--user=root:pw put a/1 v --lease={lease}"))).0 == 0
+    });
+    let changes = || {
+        let backup = format!("--from-backup={}", store.path().display());
+        finish(server.command(&format!("changes --prefix=a/ {backup} --write-out=json")))
+    };
+    until("the expiry is archived", || changes().1.contains("\"deleted\":1"));
+    let listed = changes().1;
+    let lines = listed.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let users: Vec<_> = lines.filter_map(|line| line["user"].as_str().map(str::to_owned)).collect();
+    assert_eq!(users, ["root", ""]);
+
+    let mut find = Command::new("find");
+    find.arg(store.path()).args([
+        "-type",
+        "f",
+        "-path",
+        "*log*",
+        "-exec",
+        "truncate",
+        "--size=-1",
+        "{}",
+        "+",
+    ]);
+    assert!(find.timed_output().unwrap().status.success());
+    let (code, text) = changes();
+    assert!(code == 1 && text.contains("the list is incomplete"), "{text}");
+}
