@@ -38,7 +38,12 @@ pub(crate) fn operands(invocation: &Invocation<'_>, typed: &str) -> Option<Vec<S
     };
     // Without a response, there are no candidates.
     let _ = block_on(Box::pin(ask));
+    let hides_a_word = words.iter().any(|word| word.starts_with(typed) && !is_safe(word));
     words.retain(|word| is_safe(word));
+    if hides_a_word && !typed.is_empty() && is_safe(typed) {
+        // Otherwise the shell would complete another word as if it were the only one.
+        words.push(typed.to_owned());
+    }
     Some(words)
 }
 

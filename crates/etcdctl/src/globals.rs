@@ -174,6 +174,10 @@ impl Globals {
         })
     }
 
+    pub(crate) const fn has_password(&self) -> bool {
+        self.user.is_some()
+    }
+
     /// A client whose calls have no time limit. They wait for a connection, so a warning says why there is none.
     pub(crate) async fn client_without_timeout(&self) -> Result<Client, Failure> {
         let client = self.client_of(&self.endpoints, None, "etcd-client").await?;

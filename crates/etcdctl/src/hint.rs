@@ -52,7 +52,7 @@ const CAUSES: &[(&str, &str)] = &[
 
 const NO_RESPONSE: &str =
     "does not respond. Check --endpoints and firewalls, and that the member's machine runs.";
-const MAY_NEED_TLS: &str = "closes the connection at once. If the member uses TLS, write https:// in --endpoints, and give --cacert.";
+const MAY_NEED_TLS: &str = "closes the connection at once. If the member uses TLS, write https:// in --endpoints, and give --cacert. If it asks for client certificates, give one that it trusts with --cert and --key.";
 
 /// The state of the connection to each address.
 #[derive(Debug, Default)]
@@ -111,9 +111,9 @@ pub(crate) fn explain(
     if is_timeout
         && let Some((address, _)) = states.iter().find(|(_, state)| **state == State::Ready)
     {
+        let login = if globals.has_password() { ", and --dial-timeout for the login" } else { "" };
         hints.push(format!(
-            "{address} is connected, but has not responded within {}. Run `etcdctl doctor` to check the cluster, or raise --command-timeout.",
-            gotext::format_duration(globals.command_timeout)
+            "{address} is connected, but has not responded in time. Run `etcdctl doctor` to check the cluster, or raise --command-timeout{login}."
         ));
     }
     hints

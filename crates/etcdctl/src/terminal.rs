@@ -4,6 +4,9 @@ use std::io::{BufRead, BufReader, IsTerminal, Read, Stdin, Write};
 use std::os::fd::AsFd;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::{Errno, retry_on_intr};
+
 use crate::Exit;
 
 /// Most bytes that [`has_more_text`] looks at.
@@ -36,7 +39,13 @@ pub(crate) fn try_out(bytes: &[u8]) -> std::io::Result<()> {
     // Rust's own buffer would split the bytes at the last line end, which `Buffered` must avoid.
     let (stdout, mut rest) = (std::io::stdout().lock(), bytes);
     while !rest.is_empty() {
-        rest = &rest[rustix::io::retry_on_intr(|| rustix::io::write(&stdout, rest))?..];
+        match retry_on_intr(|| rustix::io::write(&stdout, rest)) {
+            // Another program that shares the pipe, such as Node.js, has made it non-blocking.
+            Err(Errno::AGAIN) => {
+                retry_on_intr(|| poll(&mut [PollFd::new(&stdout, PollFlags::OUT)], None))?;
+            }
+            written => rest = &rest[written?..],
+        }
     }
     Ok(())
 }
@@ -107,11 +116,17 @@ pub(crate) fn errors_are_seen() -> bool {
 /// Whether a person has typed this command, and reads its output.
 ///
 /// A script that runs in a terminal has that terminal too. But an interactive shell gives each command a process group of its own, and a
-/// script does not.
+/// script does not. `sudo` and `ssh -t` also do that for a script's command, so the parent must be a shell.
 pub(crate) fn is_run_by_a_person() -> bool {
-    let is_in_a_script = rustix::termios::tcgetpgrp(std::io::stdin())
-        .is_ok_and(|foreground| foreground != rustix::process::getpid());
-    input_is_typed() && output_is_seen() && errors_are_seen() && !is_in_a_script
+    const SHELLS: &[&str] =
+        &["ash", "bash", "csh", "dash", "fish", "ksh", "nu", "sh", "tcsh", "zsh"];
+    let has_own_group =
+        rustix::termios::tcgetpgrp(std::io::stdin()) == Ok(rustix::process::getpid());
+    let parent = format!("/proc/{}/comm", std::os::unix::process::parent_id());
+    has_own_group
+        && output_is_seen()
+        && errors_are_seen()
+        && std::fs::read_to_string(parent).is_ok_and(|name| SHELLS.contains(&name.trim_end()))
 }
 
 /// Returns the columns and lines of the terminal, or the usual ones if it does not say.

@@ -31,6 +31,21 @@ pub(crate) struct Namespace {
     pub(super) name: String,
 }
 
+/// Refuses the value of a flag that would select other keys than the user means.
+///
+/// In a script, `--prefix "$UNSET"` would select all keys, and `--prefix $UNSET --dry-run` would take the next flag for the prefix.
+pub(super) fn check_prefix(flag: &str, prefix: &str) -> Result<(), Failure> {
+    let fault = if prefix.is_empty() || prefix.starts_with("--") {
+        "is missing or empty"
+    } else if prefix.contains(char::REPLACEMENT_CHARACTER) {
+        // The parser has replaced the bytes.
+        "must be valid UTF-8"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::arguments(format!("--{flag} {fault}")))
+}
+
 impl Selection {
     /// Like [`Selection::read`], but the prefix may also be the command's argument.
     pub(super) fn read_with_argument(invocation: &Invocation<'_>) -> Result<Self, Failure> {
@@ -68,16 +83,12 @@ impl Selection {
     }
 
     fn of_prefixes(mut prefixes: Vec<String>) -> Result<Self, Failure> {
-        // An unset variable in a script must not select all keys.
         if prefixes.is_empty() || prefixes.iter().any(String::is_empty) {
             return Err(Failure::arguments(
                 "--prefix is missing or empty; for all keys, use --all-keys",
             ));
         }
-        // The parser has replaced the bytes, so the prefix would select other keys.
-        if prefixes.iter().any(|prefix| prefix.contains(char::REPLACEMENT_CHARACTER)) {
-            return Err(Failure::arguments("--prefix must be valid UTF-8"));
-        }
+        prefixes.iter().try_for_each(|prefix| check_prefix("prefix", prefix))?;
         prefixes.sort();
         prefixes.dedup_by(|later, earlier| later.starts_with(earlier.as_str()));
         Ok(Self::Prefixes(prefixes))

@@ -98,7 +98,12 @@ pub(crate) fn diff(invocation: &Invocation<'_>) -> Outcome {
 
 /// Prints the keys that differ, and returns whether there are any. Leases are not compared.
 async fn compare(globals: &Globals, selection: &Selection, input: Input) -> Result<bool, Failure> {
-    let mut file = input.read(|kv| selection.contains(&kv.key))?;
+    let mut has_keys = false;
+    let mut file = input.read(|kv| {
+        has_keys = true;
+        selection.contains(&kv.key)
+    })?;
+    let has_only_other_keys = has_keys && file.count == 0;
     let (cluster, revision, _) = open(globals, selection).await?;
     let mut pages = Pages::new(Source::Cluster(&cluster), selection, revision);
     let (mut output, mut has_differences) = (Buffered::default(), false);
@@ -121,6 +126,11 @@ async fn compare(globals: &Globals, selection: &Selection, input: Input) -> Resu
             print(b'-', in_cluster);
             print(b'+', in_file);
         }
+    }
+    if has_only_other_keys && !has_differences {
+        return Err(Failure::arguments(
+            "neither the file nor the cluster has such a key; check --prefix",
+        ));
     }
     Ok(has_differences)
 }

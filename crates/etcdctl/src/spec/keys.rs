@@ -87,7 +87,7 @@ pub(super) fn diff() -> Command {
     Command {
         abbreviation_min: 2,
         long: "Reads the file, or standard input. Lines with `-` are the cluster's, and lines with `+` the file's.\n\n\
-               Exit codes: 0 no differences, 1 differences, others an error.",
+               Exit codes: 0 no differences, 1 differences or an unknown flag, others an error.",
         ..leaf(
             "diff",
             " [file] --prefix <prefix> [options]",

@@ -30,6 +30,8 @@ pub struct LogSpan {
     pub first: i64,
     /// The last revision.
     pub last: i64,
+    /// The time up to which the log is known.
+    pub end: Time,
     /// The replays that have them, in order. They may overlap.
     plans: Vec<Plan>,
 }
@@ -145,7 +147,7 @@ fn spans(catalog: &Catalog, only: Option<ChainId>, first: i64) -> Vec<LogSpan> {
             _ if last < begin => {}
             Some(span) if span.timeline == chain.timeline && last <= span.last => {}
             Some(span) if span.timeline == chain.timeline && begin <= span.last + 1 => {
-                span.last = last;
+                (span.last, span.end) = (last, plan.end().time);
                 span.plans.push(plan);
             }
             Some(_) | None => spans.push(LogSpan {
@@ -153,6 +155,7 @@ fn spans(catalog: &Catalog, only: Option<ChainId>, first: i64) -> Vec<LogSpan> {
                 is_of_last_cluster: Some(chain.manifest.cluster_id) == last_cluster,
                 first: begin,
                 last,
+                end: plan.end().time,
                 plans: vec![plan],
             }),
         }

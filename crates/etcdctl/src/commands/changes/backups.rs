@@ -27,6 +27,13 @@ pub(super) fn list(invocation: &Invocation<'_>, selection: &Selection) -> Outcom
     let url = flags.text("from-backup");
     let log = ArchivedLog::open(&url, flags, flags.int("from-revision"))?;
     let mut is_complete = !log.has_damage();
+    for pair in log.spans.windows(2).filter(|pair| pair[0].timeline == pair[1].timeline) {
+        let (timeline, first, last) = (pair[0].timeline, pair[0].last + 1, pair[1].first - 1);
+        terminal::error_line(&format!(
+            "Error: the backups lack the changes of the revisions {first} to {last}, in timeline {timeline}"
+        ));
+        is_complete = false;
+    }
     for span in &log.spans {
         if log.spans.len() > 1 && !is_json {
             terminal::out_line(&format!(
@@ -51,11 +58,14 @@ pub(super) fn list(invocation: &Invocation<'_>, selection: &Selection) -> Outcom
         );
         let revisions = Span { first: span.first, last: span.last, is_compacted: false };
         report.finish(selection, &revisions, termination, &undo);
+        if !is_json {
+            terminal::out_line(&format!("This log ends at {}.", span.end));
+        }
     }
     match is_complete {
         true => Ok(()),
         false => Err(Failure::error(
-            "the list is incomplete, because some backups are unusable; to leave those out, choose one with --chain",
+            "the list is incomplete, because parts of the log are missing or unusable; to leave those out, use --from-revision or --chain",
         )),
     }
 }

@@ -14,7 +14,7 @@ use crate::commands::bulk::pages::Pages;
 use crate::commands::bulk::spool::{Spool, Steps};
 use crate::commands::bulk::step::{Step, Verdict};
 use crate::commands::bulk::write::{self, Report};
-use crate::commands::{Outcome, concurrency, run_with};
+use crate::commands::{Outcome, concurrency, run_with, selection};
 use crate::globals::Globals;
 use crate::output::shown;
 use crate::terminal::{self, Buffered};
@@ -31,9 +31,10 @@ pub(crate) fn import(invocation: &Invocation<'_>) -> Outcome {
         return Err(Failure::arguments("--dest-prefix needs --prefix, which it replaces"));
     }
     for name in ["prefix", "dest-prefix"] {
-        // The parser has replaced invalid bytes.
-        if flags.texts(name).len() > 1 || flags.text(name).contains(char::REPLACEMENT_CHARACTER) {
-            return Err(Failure::arguments(format!("--{name} takes one prefix, in UTF-8")));
+        match &flags.texts(name)[..] {
+            [] => {}
+            [prefix] => selection::check_prefix(name, prefix)?,
+            _ => return Err(Failure::arguments(format!("--{name} takes one prefix"))),
         }
     }
     let input = Input::of(invocation)?;
@@ -84,7 +85,7 @@ async fn compare(
         progress.set(compared, file.count);
         let (verdict, guard) = match pages.find(&key).await? {
             None => (Verdict::Restore, 0),
-            Some(now) if now.value == value => {
+            Some(now) if now.value == value && (now.lease == 0 || !may_overwrite) => {
                 *results.counts.entry(Verdict::Unchanged).or_default() += 1;
                 continue;
             }
@@ -171,10 +172,12 @@ impl Results {
                 summary += &format!(", {number} {what}");
             }
         }
-        terminal::out_line(&format!(
-            "{}{summary}.",
-            if self.is_dry_run { "Dry run: " } else { "" }
-        ));
+        if self.is_dry_run {
+            terminal::out_line(&format!("Dry run: {summary}."));
+        } else if terminal::try_out(format!("{summary}.\n").as_bytes()).is_err() {
+            // The exit code must say what has happened to the keys.
+            terminal::error_line(&format!("{summary}."));
+        }
         if self.leased > 0 {
             terminal::out_line(
                 r#"A key with a lease belongs to a running client, and its copy would never expire. To import it, remove "lease" from its line."#,

@@ -59,6 +59,9 @@ impl Input {
     }
 }
 
+/// The end of an error. The last line of a failed export has it too.
+const UNCHANGED: &str = "; nothing was changed";
+
 /// The keys of a file. The `version` of each is the number of its line.
 pub(super) struct Sorted {
     name: String,
@@ -158,7 +161,11 @@ impl Sorted {
     fn bad_line(&self, number: i64, reason: &str) -> Failure {
         Failure::new(
             Exit::InvalidInput,
-            format!("{}, line {number}: {reason}; nothing was changed", self.name),
+            format!(
+                "{}, line {number}: {}{UNCHANGED}",
+                self.name,
+                reason.trim_end_matches(UNCHANGED)
+            ),
         )
     }
 }

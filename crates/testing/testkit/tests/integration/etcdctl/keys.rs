@@ -108,6 +108,9 @@ fn check_copies(shell: &Shell) {
     assert!(
         shell.ok("import --prefix /app/ --dest-prefix /app/c/", &leased).starts_with("0 created")
     );
+    let without_lease = "{\"key\":\"/app/lock\",\"value\":\"v\"}\n";
+    shell.ok("import --overwrite", without_lease);
+    assert_eq!(shell.ok("export /app/lock", ""), without_lease);
 }
 
 fn check_refusals(shell: &Shell) {
@@ -124,6 +127,14 @@ fn check_refusals(shell: &Shell) {
     let signs: String = differences.lines().map(|line| &line[..1]).collect();
     assert_eq!((code, signs.as_str()), (1, "-++"));
     assert_eq!(shell.ok("import --overwrite", changed), "1 created, 1 overwritten, 0 unchanged.\n");
+
+    // An unset variable must neither select all keys, nor move keys, nor swallow the next flag.
+    for flags in
+        ["--prefix=", "--prefix=/app/ --dest-prefix=", "--prefix=/app/ --dest-prefix --dry-run"]
+    {
+        assert_eq!(shell.run(&format!("import --overwrite {flags}"), changed).0, 128, "{flags}");
+    }
+    assert_eq!(shell.run("diff --prefix /app/mistyped/", changed).0, 128);
 
     // A failed export must not pass for an empty one.
     let (code, export, errors) = shell.run("export /other", "");
@@ -187,6 +198,21 @@ fn import_ends_if_its_output_cannot_be_written() {
 }
 
 #[test]
+fn output_waits_for_a_pipe_that_does_not_block() {
+    let folder = tempfile::tempdir().unwrap();
+    let member = start(folder.path(), &[]);
+    let file = numbered("k", 20_000);
+    Shell::of(&member).ok("import", &file);
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    rustix::io::ioctl_fionbio(&writer, true).unwrap();
+    let mut export = etcdctl(&member.url(), &["export", "k"]).stdout(writer).spawn().unwrap();
+    until("the pipe is full", || rustix::io::ioctl_fionread(&reader).unwrap() >= 65_536);
+    let mut output = String::new();
+    reader.read_to_string(&mut output).unwrap();
+    assert!(export.wait().unwrap().success() && output == file);
+}
+
+#[test]
 fn endpoints_flag_overrides_the_variable_for_discovery() {
     let folder = tempfile::tempdir().unwrap();
     let member = start(folder.path(), &[]);
@@ -208,7 +234,7 @@ fn shells_complete_keys_members_users_and_roles() {
     let name = shell.ok("member list", "").split(", ").nth(2).unwrap().to_owned();
     for (line, expected) in [
         ("get ", "/a/\n:6\n"),
-        ("del --prefix /a/", "/a/b/\n/a/bb\n:4\n"),
+        ("del --prefix /a/", "/a/\n/a/b/\n/a/bb\n:4\n"),
         ("user grant-role a", "al\n:4\n"),
         ("user grant-role al ", "ops\n:4\n"),
         ("member remove ", &format!("{name}\n:4\n")),
@@ -227,6 +253,7 @@ fn del_asks_a_person_but_no_script_before_it_deletes_many_keys() {
     let member = start(folder.path(), &[]);
     let shell = Shell::of(&member);
     shell.ok("import", &(numbered("a", 1001) + &numbered("b", 1001) + &numbered("c", 1000)));
+    shell.ok("import", &numbered("d", 1001));
     // `script` runs a command in a terminal of its own.
     let in_terminal = |line: &str, typed: &str| {
         let program = programs::ours().unwrap().etcdctl;
@@ -247,11 +274,15 @@ fn del_asks_a_person_but_no_script_before_it_deletes_many_keys() {
         child.stdin.as_mut().unwrap().write_all(typed.as_bytes()).unwrap();
         String::from_utf8(child.timed_output().unwrap().stdout).unwrap()
     };
-    assert!(in_terminal("exec etcdctl del a --prefix", "\n").contains("Delete 1001 keys?"));
-    assert_eq!(shell.ok("ls", "").lines().count(), 3002);
-    in_terminal("exec etcdctl del a --prefix", "y\n");
+    // With -m, a shell gives each command a process group, as it does at a prompt.
+    let typed = |words: &str| format!("bash -mc 'etcdctl {words}; true'");
+    assert!(in_terminal(&typed("del a --prefix"), "\n").contains("Delete 1001 keys?"));
+    assert_eq!(shell.ok("ls", "").lines().count(), 4003);
+    in_terminal(&typed("del a --prefix"), "y\n");
     in_terminal("etcdctl del b --prefix; true", "");
-    in_terminal("exec etcdctl del c --prefix", "");
+    in_terminal(&typed("del c --prefix"), "");
+    // As with `sudo` or `ssh -t` in a script, the command has a terminal of its own.
+    in_terminal("exec etcdctl del d --prefix", "");
     assert_eq!(shell.ok("ls", ""), "");
 
     shell.ok("put k \u{1b}[2J", "");

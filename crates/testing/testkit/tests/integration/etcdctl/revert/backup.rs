@@ -183,3 +183,33 @@ fn changes_names_no_user_for_an_expired_lease_and_fails_if_a_backup_is_damaged()
     let (code, text) = changes();
     assert!(code == 1 && text.contains("the list is incomplete"), "{text}");
 }
+
+#[test]
+fn changes_names_the_revisions_that_the_archived_log_lacks() {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("--backup-url={}", store.path().display());
+    let server = Server::ours(&[&url, "--backup-log", "--backup-log-interval=1s"]);
+    let backup = format!("--from-backup={}", store.path().display());
+    let changes = || finish(server.command(&format!("changes --all-keys {backup}")));
+    let put = |revision: u8| {
+        server.run("put a v");
+        until("the put is archived", || changes().1.contains(&format!("2 to {revision},")));
+    };
+    let segments = || {
+        let found = Command::new("find").arg(store.path()).args(["-name", "*.seg"]).timed_output();
+        Vec::from_iter(String::from_utf8(found.unwrap().stdout).unwrap().lines().map(str::to_owned))
+    };
+    server.run("snapshot create");
+    put(2);
+    let kept = segments();
+    put(3);
+    server.run("snapshot create");
+    put(4);
+    let first_log = Path::new(&kept[0]).parent().unwrap();
+    for segment in segments().iter().filter(|segment| !kept.contains(segment)) {
+        if Path::new(segment).starts_with(first_log) {
+            std::fs::remove_file(segment).unwrap();
+        }
+    }
+    check(changes(), 1, &["lack the changes of the revisions 3 to 3", "This log ends at 20"]);
+}
