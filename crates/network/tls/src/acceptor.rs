@@ -71,6 +71,12 @@ impl Acceptor {
         self.files.status()
     }
 
+    /// Replaces the allowed names, also for open connections.
+    #[doc(hidden)]
+    pub fn set_names(&self, names: &crate::Names) {
+        self.files.rules.set_names(names);
+    }
+
     /// Performs the handshake.
     ///
     /// # Errors

@@ -110,6 +110,12 @@ impl Connector {
         self.files.status()
     }
 
+    /// Replaces the allowed names, also for open connections.
+    #[doc(hidden)]
+    pub fn set_names(&self, names: &crate::Names) {
+        self.files.rules.set_names(names);
+    }
+
     /// Performs the handshake with a server of this name, which is a host name or an IP address.
     ///
     /// # Errors

@@ -72,7 +72,7 @@ pub(crate) struct Files {
     pair: Option<(FileKind, FileBacked<LoadedPair>)>,
     /// `None` if the other side is not verified.
     trusted: Option<FileBacked<Trusted>>,
-    rules: Arc<Rules>,
+    pub(crate) rules: Arc<Rules>,
     /// When the last reload for a handshake began. Locked while one runs, so that a hung mount takes only one thread.
     reloaded_at: Arc<tokio::sync::Mutex<Instant>>,
     /// The task of [`Files::keep_reloading`]. Locked only to start it.

@@ -1,5 +1,6 @@
 //! etcd's rules for certificates that a trusted CA has signed: they must not be revoked, and must have an allowed name.
 
+use locks::Mutex;
 use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, Error as TlsError};
 
@@ -15,7 +16,8 @@ pub(crate) struct Rules {
     revoked: Option<FileBacked<Vec<Crl>>>,
     /// Whether the CRL applies only to certificates of its own issuer. etcd's listeners compare only serial numbers.
     compares_issuer: bool,
-    names: Names,
+    /// `None` if names are not checked. The number counts the changes.
+    names: Option<Mutex<(Names, u64)>>,
 }
 
 impl Rules {
@@ -26,7 +28,7 @@ impl Rules {
                 .clone()
                 .map(|path| FileBacked::new(vec![path.clone()], move |_| Crl::read_all(&path))),
             compares_issuer: false,
-            names: settings.names.clone(),
+            names: Some(Mutex::new((settings.names.clone(), 0))),
         }
     }
 
@@ -37,7 +39,16 @@ impl Rules {
 
     /// Returns the same rules, but for any name.
     pub(crate) fn without_names(self) -> Self {
-        Self { names: Names::Any, ..self }
+        Self { names: None, ..self }
+    }
+
+    /// Replaces the allowed names, unless these rules are for any name.
+    pub(crate) fn set_names(&self, names: &Names) {
+        if let Some(mut present) = self.names.as_ref().map(Mutex::lock)
+            && present.0 != *names
+        {
+            *present = (names.clone(), present.1 + 1);
+        }
     }
 
     /// Checks a certificate and its intermediate certificates. A name that is not allowed gives
@@ -61,7 +72,8 @@ impl Rules {
             }
         }
         // The client gets the alert "bad certificate".
-        self.names.allow(leaf).then_some(()).ok_or(CertificateError::NotValidForName.into())
+        let is_allowed = self.names.as_ref().is_none_or(|names| names.lock().0.allow(leaf));
+        is_allowed.then_some(()).ok_or(CertificateError::NotValidForName.into())
     }
 
     /// Reloads the CRL if its file has changed. Blocks.
@@ -72,9 +84,10 @@ impl Rules {
         }
     }
 
-    /// Returns a number that grows with each new CRL.
+    /// Returns a number that grows with each new CRL, and each change of the names.
     pub(crate) fn version(&self) -> u64 {
-        self.revoked.as_ref().map_or(0, FileBacked::version)
+        let of_names = self.names.as_ref().map_or(0, |names| names.lock().1);
+        self.revoked.as_ref().map_or(0, FileBacked::version) + of_names
     }
 
     pub(crate) fn crl_status(&self) -> Option<FileStatus> {

@@ -212,6 +212,7 @@ impl Config {
             audit: new.audit,
             backup: new.backup,
             backup_options: new.backup_options,
+            peer_tls: tls::Settings { names: new.peer_tls.names, ..self.peer_tls.clone() },
             settings: new.settings,
             ..declared
         }

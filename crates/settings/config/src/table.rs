@@ -256,7 +256,7 @@ expand::settings! {
             .key("peer-transport-security.auto-tls").may_differ() => peer_auto_tls: bool;
         flag("peer-crl-file", Text, "", "Certificate revocation list (CRL) for peers.").key("peertlsinfo.crlfile").path();
         flag("peer-cert-allowed-cn", List, "", "Common names that peer certificates may carry.")
-            .key("peer-transport-security.allowed-cn").secret(Secret::Names);
+            .key("peer-transport-security.allowed-cn").secret(Secret::Names).reloads();
         flag("peer-cert-allowed-hostname", List, "", "Host names that peer certificates may carry.")
             .key("peer-transport-security.allowed-hostname").secret(Secret::Names);
         flag("peer-skip-client-san-verification", Bool, "false", "Skip the SAN check of the caller's address in peer certificates.")

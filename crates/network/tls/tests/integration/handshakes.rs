@@ -226,7 +226,7 @@ async fn tls_crl_file_is_read_at_each_handshake() {
 }
 
 #[tokio::test]
-async fn open_connection_fails_once_its_certificate_is_revoked_or_its_ca_is_removed() {
+async fn open_connection_fails_once_its_certificate_is_revoked_or_its_ca_or_name_is_removed() {
     let _watchdog = testenv::watchdog();
     let check = async |change: &str| {
         let folder = tempfile::tempdir().unwrap();
@@ -239,6 +239,7 @@ async fn open_connection_fails_once_its_certificate_is_revoked_or_its_ca_is_remo
             pair: Some(ours.sign(name, &["127.0.0.1"])),
             trusted_ca: ours.ca(),
             revoked: Some(list.clone()),
+            names: Names::Common(vec!["server".to_owned(), "client".to_owned()]),
             ..Settings::default()
         });
         let acceptor = Acceptor::new(&server, &[]).unwrap();
@@ -259,17 +260,25 @@ async fn open_connection_fails_once_its_certificate_is_revoked_or_its_ca_is_remo
         match change {
             "client" => fs::write(&list, ours.revoke(&[0x77, 0x20], false)).unwrap(),
             "server" => fs::write(&list, ours.revoke(&[0x77, 0x1f], false)).unwrap(),
+            "client's name" => acceptor.set_names(&Names::Common(vec!["server".to_owned()])),
+            "server's name" => connector.set_names(&Names::Common(vec!["client".to_owned()])),
             _ => fs::rename(other.ca().unwrap(), ours.ca().unwrap()).unwrap(),
         }
         // No handshake follows that would reload the files.
-        let verifying = if change == "server" { &mut dialled } else { &mut accepted };
+        let verifying = if change.starts_with("server") { &mut dialled } else { &mut accepted };
         while verifying.write_all(b"c").await.is_ok() {
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
         let refused = verifying.read_u8().await.unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::ConnectionAborted, "{change}: {refused}");
     };
-    tokio::join!(check("client"), check("server"), check("CA"));
+    tokio::join!(
+        check("client"),
+        check("server"),
+        check("CA"),
+        check("client's name"),
+        check("server's name")
+    );
 }
 
 #[tokio::test]

@@ -14,6 +14,7 @@ use diagnosis::Settings;
 use rustix::fs::{Access, AtFlags, CWD};
 use rustix::io::Errno;
 use stages::apply::Request;
+use tls::Names;
 
 use crate::access::{ConnectionInfo, Tokens};
 use crate::config::{AuditLog, AuditOutputs, Config, Reloaded, Reloader};
@@ -80,6 +81,7 @@ fn prepare(server: &Server, Reloader(read): &Reloader) -> Result<Prepared, Strin
     let Reloaded { config, commit } = read()?;
     let new = old.with_reloaded(config);
     check_quota(server, &old, &new)?;
+    check_peer_names(&old, &new)?;
     new.check_backup()?;
     check_store(&old, &new)?;
     let tokens = Tokens::of_config(&new)
@@ -124,6 +126,7 @@ fn apply(server: &Server, prepared: Prepared, requester: &Requester) -> Result<(
         server.access.set_tokens(tokens);
     }
     server.rate_limits.configure(&new);
+    server.certificates.set_peer_names(&new.peer_tls.names);
     let changed: Vec<String> =
         changed.map(|setting| format!("{}={}", setting.name, setting.value)).collect();
     server.runtime.set(new);
@@ -144,6 +147,19 @@ fn check_quota(server: &Server, old: &Config, new: &Config) -> Result<(), String
         }
         Some(_) | None => Ok(()),
     }
+}
+
+/// The start has decided from the list how it checks the members that it dials. So only the names in a list can change.
+fn check_peer_names(old: &Config, new: &Config) -> Result<(), String> {
+    let refusal = match (&old.peer_tls.names, &new.peer_tls.names) {
+        (old, new) if old == new => return Ok(()),
+        (Names::Common(_), Names::Common(_)) if new.peer_tls.client_pair.is_none() => return Ok(()),
+        (Names::Common(_), Names::Common(_)) => {
+            "with --peer-client-cert-file, a change needs a restart"
+        }
+        _ => "adding the first name, or removing the last, needs a restart",
+    };
+    Err(format!("--peer-cert-allowed-cn: {refusal}"))
 }
 
 /// Checks a backup store whose settings have changed, as far as that needs no request and creates no file.

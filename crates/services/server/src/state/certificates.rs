@@ -29,6 +29,14 @@ impl Certificates {
         self.last.lock()
     }
 
+    /// Replaces the names that the certificates of peers may have.
+    pub(crate) fn set_peer_names(&self, names: &tls::Names) {
+        if let Some((_, acceptor, connector)) = self.users.get() {
+            acceptor.iter().for_each(|acceptor| acceptor.set_names(names));
+            connector.iter().for_each(|connector| connector.set_names(names));
+        }
+    }
+
     /// Reloads the files that have changed, and renews generated certificates. Blocks.
     pub(crate) fn refresh(&self, config: &Config) -> TlsStatus {
         let Some((clients, peers, connector)) = self.users.get() else {

@@ -222,3 +222,18 @@ fn unusable_settings_of_the_start_do_not_block_other_changes() {
         reload(&single, "quota-backend-bytes: 100000000\nbackup-retention: 9").await;
     });
 }
+
+#[test]
+fn reload_changes_the_names_of_peers_but_does_not_remove_their_list() {
+    common::runtime().block_on(async {
+        let single = Single::start(&[FILE]);
+        assert!(!try_reload(&single, "peer-cert-allowed-cn: a").await.status.success());
+        let single = Single::start(&[FILE, "--peer-cert-allowed-cn=a"]);
+        reload(&single, "peer-cert-allowed-cn: a,b").await;
+        let refused = try_reload(&single, "peer-cert-allowed-cn: ''").await;
+        assert!(
+            String::from_utf8_lossy(&refused.stderr).contains("needs a restart"),
+            "{refused:?}"
+        );
+    });
+}
