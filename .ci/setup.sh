@@ -124,6 +124,16 @@ workspace_tests() {
     CI=true RETCD_OPTIONAL=clusters RETCD_BIN_DIR="$bin" cargo test --locked --workspace --no-fail-fast
 }
 
+# Debian's package is only unpacked, because installing it would start a server.
+unpack_prometheus() {
+    local package="$CARGO_TARGET_DIR/prometheus"
+    PATH="$package/usr/bin:$PATH"
+    if ! installed promtool || ! installed prometheus; then
+        apt-get -q update
+        (cd "$scratch" && apt-get -q download prometheus && dpkg-deb --extract prometheus_*.deb "$package")
+    fi
+}
+
 # With CI=true, a fault that cannot be injected on this machine is a failure.
 cluster() {
     CI=true RETCD_OPTIONAL='' "$bin/testkit" cluster --seed "$seed" "$@"

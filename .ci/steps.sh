@@ -125,13 +125,7 @@ step_installations() {
 
 # The alert rules fire when they should, and use only metrics that exist. The dashboard's queries return the members' data.
 step_alerts() {
-    # Debian's package is only unpacked, because installing it would start a server.
-    local package="$CARGO_TARGET_DIR/prometheus"
-    PATH="$package/usr/bin:$PATH"
-    if ! installed promtool || ! installed prometheus; then
-        apt-get -q update
-        (cd "$scratch" && apt-get -q download prometheus && dpkg-deb --extract prometheus_*.deb "$package")
-    fi
+    unpack_prometheus
     promtool check rules packaging/chart/alerts.yaml
     promtool test rules tests/alerts/rules.test.yaml
     local metric

@@ -1,4 +1,4 @@
-# Prometheus alert rules for retcd. etcd's own rules work unchanged beside them, and have equivalents of the first three.
+# Prometheus alert rules for retcd. etcd's own rules work unchanged beside them, and have equivalents of some.
 # The chart replaces `job!=""` with the labels of its release.
 # `runbook` is the page of the manual that says what to do, at the path where the deb and the rpm install it.
 groups:
@@ -30,7 +30,54 @@ groups:
             {{ range query (printf "retcd_member_stuck_link{job=%q, instance=%q}" $labels.job $labels.instance) }}Check its link to
             {{ .Labels.peer }}. {{ end }}Run etcdctl doctor.
           runbook: /usr/share/retcd/docs/reference/stuck-members.md
+      # An alarm concerns the whole cluster, and all members report it.
+      - alert: RetcdAlarm
+        expr: max by (job, namespace, alarm_type) (retcd_alarm{job!=""}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.job }} refuses requests because of a {{ $labels.alarm_type }} alarm. Run etcdctl doctor."
+          runbook: /usr/share/retcd/docs/outage.md
+      # Each method counts on its own, so that many reads do not hide failing writes. A client that gives up has the code Canceled.
+      # The range is shorter than `for`, so one failure on an idle member is not enough. A learner refuses requests on purpose.
+      - alert: RetcdRequestsFailing
+        expr: |
+          sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job!="", grpc_type="unary",
+            grpc_service=~"etcdserverpb.(KV|Lease|Auth)", grpc_code=~"Unavailable|DeadlineExceeded|Canceled|Internal|DataLoss"}[3m]))
+          / sum by (job, namespace, instance, grpc_method) (rate(grpc_server_handled_total{job!="", grpc_type="unary"}[3m])) > 0.1
+          unless on (job, namespace, instance) etcd_server_is_learner{job!=""} == 1
+        for: 4m
+        labels: { severity: critical }
+        annotations:
+          summary: "Over 10% of the {{ $labels.grpc_method }} requests to {{ $labels.instance }} fail or time out. Run etcdctl doctor."
+          runbook: /usr/share/retcd/docs/outage.md
+      - alert: RetcdConnectionsRefused
+        expr: rate(retcd_connections_refused_total{job!=""}[3m]) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses connections, because it has too few file descriptors. Run etcdctl doctor."
+          runbook: /usr/share/retcd/docs/explanations/tuning.md
+      # Either it needs over a second for the entries that it knows to be committed, or it lacks entries from a minute ago.
+      - alert: RetcdMemberLagging
+        expr: |
+          etcd_server_proposals_committed_total{job!=""} - etcd_server_proposals_applied_total{job!=""}
+            > clamp_min(deriv(etcd_server_proposals_committed_total{job!=""}[5m]), 100)
+          or etcd_server_proposals_applied_total{job!=""}
+            < on (job, namespace) group_left max by (job, namespace) (etcd_server_proposals_committed_total{job!=""} offset 1m)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} lags behind its cluster, so its reads and watches are late. Run etcdctl doctor."
+          runbook: /usr/share/retcd/docs/tasks/slow-cluster.md
       # Without a quota, its metric is not positive.
+      - alert: RetcdQuotaFull
+        expr: etcd_mvcc_db_total_size_in_bytes{job!=""} / (etcd_server_quota_backend_bytes{job!=""} > 0) > 0.95
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The database of {{ $labels.instance }} has over 95% of its quota. At 100%, the cluster refuses writes. Run etcdctl doctor."
+          runbook: /usr/share/retcd/docs/tasks/full-quota.md
       - alert: RetcdQuotaNearlyFull
         expr: etcd_mvcc_db_total_size_in_bytes{job!=""} / (etcd_server_quota_backend_bytes{job!=""} > 0) > 0.8
         for: 10m
@@ -149,6 +196,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} expires soon, or has expired. Renew it."
+          runbook: /usr/share/retcd/docs/tasks/renew-certificates.md
+      - alert: RetcdCertificateExpired
+        expr: retcd_tls_expiry_timestamp_seconds{job!="", flag=~".*cert-file"} < time()
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} has expired, so new connections fail. Renew it."
           runbook: /usr/share/retcd/docs/tasks/renew-certificates.md
       - alert: RetcdTLSFileUnusable
         expr: retcd_tls_file_unusable{job!=""} == 1

@@ -61,6 +61,26 @@ tests:
       - { series: 'retcd_tls_expiry_timestamp_seconds{job="bad", instance="m1", flag="cert-file"}', values: 12000+0x180 }
       - { series: 'retcd_tls_file_unusable{job="good", instance="m1", flag="cert-file"}', values: 0+0x180 }
       - { series: 'retcd_tls_file_unusable{job="bad", instance="m1", flag="cert-file"}', values: 1+0x180 }
+      - { series: 'retcd_alarm{job="good", instance="m1", alarm_type="NOSPACE"}', values: 0+0x180 }
+      - { series: 'retcd_alarm{job="bad", instance="m1", alarm_type="NOSPACE"}', values: 1+0x180 }
+      - { series: 'retcd_alarm{job="bad", instance="m2", alarm_type="NOSPACE"}', values: 1+0x180 }
+      - { series: 'etcd_mvcc_db_total_size_in_bytes{job="full", instance="m1"}', values: 960+0x180 }
+      - { series: 'etcd_server_quota_backend_bytes{job="full", instance="m1"}', values: 1000+0x180 }
+      - { series: 'grpc_server_handled_total{job="good", instance="m1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="PermissionDenied"}', values: 0+9x180 }
+      - { series: 'grpc_server_handled_total{job="good", instance="m1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Txn", grpc_code="Unavailable"}', values: 0+0x175 1+0x4 }
+      - { series: 'grpc_server_handled_total{job="good", instance="learner", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Unavailable"}', values: 0+9x180 }
+      - { series: 'etcd_server_is_learner{job="good", instance="learner"}', values: 1+0x180 }
+      - { series: 'grpc_server_handled_total{job="bad", instance="m1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Range", grpc_code="OK"}', values: 0+9000x180 }
+      - { series: 'grpc_server_handled_total{job="bad", instance="m1", grpc_type="unary", grpc_service="etcdserverpb.KV", grpc_method="Put", grpc_code="Canceled"}', values: 0+9x180 }
+      - { series: 'retcd_connections_refused_total{job="good", instance="m1"}', values: 3+0x180 }
+      - { series: 'retcd_connections_refused_total{job="bad", instance="m1"}', values: 0+1x180 }
+      - { series: 'etcd_server_proposals_committed_total{job="good", instance="m1"}', values: 500+60000x180 }
+      - { series: 'etcd_server_proposals_applied_total{job="good", instance="m1"}', values: 0+60000x180 }
+      - { series: 'etcd_server_proposals_committed_total{job="bad", instance="applies-late"}', values: 3000+60000x180 }
+      - { series: 'etcd_server_proposals_applied_total{job="bad", instance="applies-late"}', values: 0+60000x180 }
+      - { series: 'etcd_server_proposals_committed_total{job="bad", instance="receives-late"}', values: 0+50000x180 }
+      - { series: 'etcd_server_proposals_applied_total{job="bad", instance="receives-late"}', values: 0+50000x180 }
+      - { series: 'retcd_tls_expiry_timestamp_seconds{job="expired", instance="m1", flag="peer-cert-file"}', values: 10000+0x180 }
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 3h
@@ -69,6 +89,13 @@ tests:
           - { labels: '{alertname="RetcdNoLeader", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdMemberStuck", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdQuotaNearlyFull", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdAlarm", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdRequestsFailing", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdConnectionsRefused", job="bad"}', value: 1 }
+          - { labels: '{alertname="RetcdMemberLagging", job="bad"}', value: 2 }
+          - { labels: '{alertname="RetcdQuotaFull", job="full"}', value: 1 }
+          - { labels: '{alertname="RetcdQuotaNearlyFull", job="full"}', value: 1 }
+          - { labels: '{alertname="RetcdCertificateExpired", job="expired"}', value: 1 }
           - { labels: '{alertname="RetcdDiskStalled", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDiskSpaceShort", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDamageFound", job="bad"}', value: 1 }

@@ -19,6 +19,7 @@ from launcher import Launcher, Member, initial_cluster
 SETUPS = ["plain", "secure", "balancer", "http-port", "learner", "mixed"]
 HOSTS = {"a": "10.9.0.11", "b": "10.9.0.12", "c": "10.9.0.13", "d": "10.9.0.14"}
 OPERATOR = "10.9.0.1"
+METRICS_PORT = 2382
 QUOTA = 8_000_000
 # With its line end it has eight bytes, so a buffered read of many such lines stops between two lines.
 PASSWORD = "secrets"
@@ -69,6 +70,7 @@ class Machine(Member):
             "heartbeat-interval": 300,
             "election-timeout": 1500,
             "bcrypt-cost": 4,
+            "listen-metrics-urls": f"http://{self.host}:{METRICS_PORT}",
             **cluster.settings,
         }
         if not self.is_etcd:

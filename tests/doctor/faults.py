@@ -7,6 +7,7 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import alerts
 from cluster import OPERATOR, QUOTA, SETUPS, TIMEOUTS, Cluster, encode, eventually, launcher, run
 from launcher import ANY_STATUS
 
@@ -15,11 +16,11 @@ ONLY_RETCD = ["plain", "secure", "balancer", "learner"]
 SMALL_QUOTA = {"quota-backend-bytes": QUOTA}
 
 
-def fault(setups=SETUPS, settings=None):
-    """Registers a fault, with the setups in which it can happen and the settings of all members."""
+def fault(setups=SETUPS, settings=None, stops_clients=False):
+    """Registers a fault, with the setups in which it can happen and the settings of all members. One that stops clients gets a Prometheus."""
 
     def register(function):
-        FAULTS[function.__name__] = (function, setups, settings or {})
+        FAULTS[function.__name__] = (function, setups, settings or {}, stops_clients)
 
     return register
 
@@ -80,26 +81,29 @@ def break_file(cluster, path, content, check, member):
 # Members that are missing. The command of `member-down` is only for lost data, so a member that returns leaves it out.
 
 
-@fault()
+@fault(stops_clients=True)
 def member_killed(cluster):
     cluster.b.stop()
     findings = cluster.expect("member-down", cluster.b)
+    alerts.expect("RetcdMemberDown")
     cluster.b.start()
     cluster.paste(findings[1:])
 
 
-@fault()
+@fault(stops_clients=True)
 def member_paused(cluster):
     cluster.b.process.popen.send_signal(signal.SIGSTOP)
     findings = cluster.expect("member-down", cluster.b)
+    alerts.expect("RetcdMemberDown")
     cluster.b.process.popen.send_signal(signal.SIGCONT)
     cluster.paste(findings[1:])
 
 
-@fault(["plain", "secure", "balancer", "http-port", "mixed"])
+@fault(["plain", "secure", "balancer", "http-port", "mixed"], stops_clients=True)
 def volume_lost(cluster):
     cluster.b.stop()
     findings = cluster.expect("member-down", cluster.b)
+    alerts.expect("RetcdMemberDown")
     replace(cluster, findings[0])
     cluster.paste(findings[1:])
 
@@ -151,7 +155,7 @@ def first_member_bootstrapped_again(cluster: Cluster) -> None:
         member.start()
 
 
-@fault()
+@fault(stops_clients=True)
 def majority_down(cluster):
     cluster.b.stop()
     cluster.c.stop()
@@ -163,6 +167,7 @@ def majority_down(cluster):
         assert len(known) == len(survivors) and not any(facts["has_leader"] for facts in known), known
 
     eventually(leader_is_lost)
+    alerts.expect("RetcdNoLeader")
     findings = cluster.expect("no-quorum")
     assert not any("replace" in found["command"] for found in findings), "a replacement needs a quorum"
     cluster.b.start()
@@ -172,12 +177,13 @@ def majority_down(cluster):
     cluster.paste(findings[1:])
 
 
-@fault()
+@fault(stops_clients=True)
 def restart_without_a_quorum(cluster):
     for member in cluster.members:
         member.stop()
     cluster.a.start()
     findings = cluster.expect("no-quorum")
+    alerts.expect("RetcdNoLeader")
     if cluster.setup != "secure":
         from_peer_port = cluster.expect("no-quorum", endpoints=cluster.a.peer_url)
         assert {"b", "c"} <= {found["member"] for found in from_peer_port if found["check"] == "member-down"}
@@ -218,7 +224,7 @@ def two_voters(cluster):
 # Space
 
 
-@fault()
+@fault(stops_clients=True)
 def disk_full(cluster):
     filler = fill_volume(cluster.b, 8 << 20)
 
@@ -232,6 +238,7 @@ def disk_full(cluster):
     assert "NOSPACE" not in cluster.ctl("alarm", "list")
     findings = cluster.expect("disk-space", cluster.b)
     assert findings[0]["severity"] == "critical"
+    alerts.expect("RetcdDiskSpaceShort")
     filler.unlink()
     cluster.paste(findings)
 
@@ -281,9 +288,11 @@ def quota_nearly_used(cluster):
     follow_space_advice(cluster, "quota")
 
 
-@fault(settings=SMALL_QUOTA)
+@fault(settings=SMALL_QUOTA, stops_clients=True)
 def quota_exceeded(cluster):
     fill_history(cluster, 2 * QUOTA)
+    alerts.expect("RetcdAlarm")
+    alerts.expect("RetcdQuotaFull")
     follow_space_advice(cluster, "quota")
 
 
@@ -309,7 +318,7 @@ def never_compacted(cluster):
 # Damage
 
 
-@fault(["plain", "secure", "balancer", "http-port", "mixed"], {"scrub-interval": "1s", "auto-repair": False})
+@fault(["plain", "secure", "balancer", "http-port", "mixed"], {"scrub-interval": "1s", "auto-repair": False}, stops_clients=True)
 def flipped_byte(cluster):
     value = b"the value that gets damaged"
     cluster.ctl("put", "key", value.decode())
@@ -322,12 +331,14 @@ def flipped_byte(cluster):
                 os.pwrite(file.fileno(), b"T", at)
 
     eventually(flip)
+    alerts.expect("RetcdDamageFound")
     replace(cluster, cluster.expect("damage", cluster.b)[0])
 
 
-@fault(["plain", "balancer", "http-port", "mixed"])
+@fault(["plain", "balancer", "http-port", "mixed"], stops_clients=True)
 def false_corruption_alarm(cluster):
     cluster.gateway()("maintenance/alarm", action="ACTIVATE", alarm="CORRUPT", memberID=str(int(cluster.id(cluster.b), 16)))
+    alerts.expect("RetcdAlarm")
     cluster.paste(cluster.expect("alarm", cluster.b))
     cluster.ctl("alarm", "disarm")
 
@@ -335,7 +346,7 @@ def false_corruption_alarm(cluster):
 # Files that the next start needs
 
 
-@fault(["secure"])
+@fault(["secure"], stops_clients=True)
 def certificate_expired(cluster):
     path, ca = cluster.b.pki / "server.pem", ["-CA", "pki/ca/client-ca-1.pem", "-CAkey", "pki/ca/client-ca-1-key.pem"]
     request = ["-key", cluster.b.pki / "server-key.pem", "-subj", "/CN=b", "-addext", f"subjectAltName=IP:{cluster.b.host}"]
@@ -346,6 +357,7 @@ def certificate_expired(cluster):
     # A running member would keep its valid certificate.
     cluster.b.restart()
     findings = cluster.expect("certificate", cluster.b)
+    alerts.expect("RetcdCertificateExpired")
     path.write_bytes(good)
     cluster.paste(findings)
 
@@ -414,11 +426,12 @@ def volume_hidden_by_a_mount(cluster):
 # The process and its machine
 
 
-@fault()
+@fault(stops_clients=True)
 def file_descriptors_used_up(cluster):
     run("prlimit", "--pid", str(cluster.b.process.popen.pid), "--nofile=600:")
     connections = [socket.create_connection((cluster.b.host, 2379)) for _ in range(600)]
     findings = cluster.expect("file-descriptors", cluster.b)
+    alerts.expect("RetcdConnectionsRefused")
     for connection in connections:
         connection.close()
     cluster.paste(findings)
@@ -480,10 +493,12 @@ def backup_share_not_mounted(cluster):
 # The network
 
 
-def firewall(cluster, rules, check, member):
+def firewall(cluster, rules, check, member, alert=None):
     for host, selector in rules:
         host.firewall("add", selector)
     findings = cluster.expect(check, member)
+    if alert:
+        alerts.expect(alert)
     for host, selector in rules:
         host.firewall("delete", selector)
     cluster.paste(findings)
@@ -494,9 +509,24 @@ def one_way_firewall(cluster):
     firewall(cluster, [(cluster.b, f"to {cluster.a.host} ipproto tcp dport 2380")], "broken-link", None)
 
 
-@fault()
+@fault(stops_clients=True)
 def member_cut_off(cluster):
-    firewall(cluster, [(cluster.b, f"to {other.host}") for other in cluster.members if other is not cluster.b], "broken-link", cluster.b)
+    rules = [(cluster.b, f"to {other.host}") for other in cluster.members if other is not cluster.b]
+    firewall(cluster, rules, "stuck-member", cluster.b, "RetcdMemberStuck")
+
+
+@fault(["plain", "secure"], stops_clients=True)
+def leader_loses_large_packets(cluster: Cluster) -> None:
+    """The leader keeps leading, and its writes time out."""
+    ports = [f"to-{member.name}" for member in (cluster.b, cluster.c)]
+    for port in ports:
+        run("ip", "link", "set", port, "mtu", "1000")
+    put = [cluster.ours / "etcdctl", "--endpoints", cluster.a.url, *cluster.flags, "--command-timeout=1s", "put", "key", "x" * 5000]
+    writer = launcher.start_command(["sh", "-c", 'while :; do "$@"; sleep 0.2; done', "sh", *put], env=os.environ | cluster.variables)
+    alerts.expect("RetcdRequestsFailing")
+    launcher.stop(writer)
+    for port in ports:
+        run("ip", "link", "set", port, "mtu", "1500")
 
 
 @fault()

@@ -131,9 +131,10 @@ test("opens without a quorum, and says when its own member is gone", async (t) =
   kill(2);
   const { page, problems } = await open(t);
   await page.locator("#findings article", { hasText: "no quorum" }).waitFor();
-  await page.locator("#findings article", { hasText: "two is down" }).waitFor();
+  await page.locator("#findings article", { hasText: /no quorum.*two is down/s }).waitFor();
+  assert.equal(await page.locator("#findings article", { hasText: "is down" }).count(), 1);
   assert.match(await page.locator("#findings article").first().innerText(), /^Critical/);
-  assert.match(await page.title(), /^\d problems found/);
+  assert.match(await page.title(), /^\d problems? found/);
   assert.deepEqual(problems, []);
   await screenshot(page, "outage");
   kill(0);

@@ -18,8 +18,8 @@ mod settings;
 mod usage;
 
 pub use checks::{
-    Check, Cluster, Diagnosis, Finding, LocalMember, Member, Severity, Status, Unchecked, diagnose,
-    diagnose_old_and_new, diagnose_silence, diagnose_split,
+    Cause, Check, Cluster, Diagnosis, Finding, LocalMember, Member, Severity, Status, Unchecked,
+    by_cause, diagnose, diagnose_old_and_new, diagnose_silence, diagnose_split,
 };
 pub use command::Connection;
 pub use facts::{

@@ -2,6 +2,7 @@
 
 mod agreement;
 mod backups;
+mod causes;
 mod consensus;
 mod damage;
 mod network;
@@ -14,6 +15,7 @@ mod unknown_peers;
 use std::time::Duration;
 
 pub use agreement::{diagnose_old_and_new, diagnose_split};
+pub use causes::{Cause, by_cause};
 use gotext::escape_controls;
 use serde::Serialize;
 

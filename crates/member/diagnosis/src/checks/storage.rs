@@ -9,7 +9,7 @@ use super::{Check, Cluster, Diagnosis, Fix, Member, Problem, span};
 use crate::command::command;
 use crate::facts::{Facts, SLOW_COMMIT_SECONDS, SLOW_FSYNC_SECONDS};
 
-const NOSPACE: &str = "NOSPACE";
+pub(super) const NOSPACE: &str = "NOSPACE";
 const QUOTA_WARNING_PERCENT: u64 = 80;
 const QUOTA_CRITICAL_PERCENT: u64 = 95;
 /// Less free space than this, or than a tenth of the quota, is not worth a defragmentation.

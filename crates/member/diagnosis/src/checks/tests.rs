@@ -590,3 +590,18 @@ fn members_that_were_each_restored_are_a_split_if_the_settings_list_them() {
     assert!(diagnose_old_and_new(&responses, &listed).is_some());
     assert!(diagnose_old_and_new(&responses, &listed[..1]).is_none());
 }
+
+#[test]
+fn full_database_is_one_cause_and_an_unrelated_problem_another() {
+    let mut cluster = healthy();
+    change_all(&mut cluster, |facts| {
+        (facts.db_bytes, facts.db_in_use_bytes) = (Some(900), Some(900));
+        facts.settings.insert(crate::QUOTA_SETTING.to_owned(), "1000".to_owned());
+        facts.alarms = Some(NAMES.map(|id| (id.to_owned(), "NOSPACE".to_owned())).into());
+    });
+    cluster.members[0].facts.as_mut().unwrap().has_refused_reload = true;
+    let causes = by_cause(diagnose(&cluster).findings);
+    let found = Vec::from_iter(causes.iter().map(|cause| (cause.first.check, cause.related.len())));
+    assert_eq!(found, [(Check::Quota, 5), (Check::Restart, 0)]);
+    assert_eq!(causes[0].first.severity, Severity::Critical);
+}

@@ -187,6 +187,19 @@ pub(super) const HEALTH: &[Metric] = &[
         },
     )
     .appears(&["while a link is the cause"]),
+    family(
+        Gauge,
+        "retcd_alarm",
+        &["alarm_type"],
+        "1 if any member has this alarm, so that the cluster refuses requests.",
+        |s, out| {
+            for kind in [AlarmType::Nospace as i32, AlarmType::Corrupt as i32] {
+                let is_active =
+                    s.server.cluster.get().alarms.list(kind).into_iter().next().is_some();
+                out.value(&[&machine::alarm_name(kind)], flag(is_active));
+            }
+        },
+    ),
     gauge("retcd_disk_space_short", "1 if the member's volume is nearly full.", |s| {
         flag(s.server.health.space.borrow().is_short)
     }),

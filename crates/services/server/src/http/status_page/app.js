@@ -3,6 +3,7 @@
 
 /**
  * @typedef {{ check: string, severity: string, summary: string, evidence: string, advice: string, command: string, page: string, member: string | null }} Finding
+ * @typedef {Finding & { related: Finding[] }} Cause
  * @typedef {{ interval_seconds: number, age_seconds: number | null, bytes: number, failures: number, log_lag_seconds: number | null }} Backups
  * @typedef {{ version: string, is_leader: boolean, has_leader: boolean, stuck: object | null, stalled: string | null,
  *   commit_index: number, applied_index: number, db_bytes: number,
@@ -15,7 +16,7 @@
  *   member: string, traffic: { seconds: number, clients: Client[] } }} Usage
  * @typedef {{ unix_seconds: number, reads_per_second: number, writes_per_second: number, request_p99_seconds: number | null,
  *   fsync_p99_seconds: number | null, db_bytes: number, db_in_use_bytes: number }} Point
- * @typedef {{ id: string, diagnosis: { findings: Finding[], unchecked: { members: string[], reason: string, is_gap: boolean }[] }, members: Member[],
+ * @typedef {{ id: string, diagnosis: { findings: Cause[], unchecked: { members: string[], reason: string, is_gap: boolean }[] }, members: Member[],
  *   usage: Usage, history: Point[] }} Status
  * @typedef {{ name: string, style: string, value: (point: Point) => number | null }} Series
  * @typedef {Node | string} Content
@@ -89,6 +90,25 @@ function table(head, firstNumber, rows, empty) {
   return html("table", "", html("thead", "", row("th", head)), html("tbody", "", ...rows.map((cells) => row("td", cells))));
 }
 
+/**
+ * Shows a cause with all its evidence, and then each of its fixes once.
+ * @type {(cause: Cause) => HTMLElement}
+ */
+function card(cause) {
+  const all = [cause, ...cause.related];
+  const fixes = all.filter((finding, place) => all.findIndex((other) => other.command === finding.command) === place);
+  const pages = new Set(all.map((finding) => `/usr/share/retcd/docs/${finding.page}`));
+  return html(
+    "article",
+    `card finding ${cause.severity}`,
+    html("h3", "", html("span", "state", cause.severity === "critical" ? "Critical " : "Warning "), sentence(cause.summary)),
+    html("p", "evidence", `${sentence(cause.evidence)}.`),
+    ...cause.related.map((finding) => html("p", "evidence", `${sentence(finding.summary)}: ${finding.evidence}.`)),
+    ...fixes.flatMap((fix, place) => [html("p", "", `${fixes.length > 1 ? `${place + 1}. ` : ""}${fix.advice}:`), html("code", "", fix.command)]),
+    html("p", "evidence", `Manual: ${[...pages].join(", ")}`),
+  );
+}
+
 /** @type {(status: Status) => void} */
 function renderFindings({ diagnosis: { findings, unchecked }, usage }) {
   const hasGaps = unchecked.some((entry) => entry.is_gap);
@@ -97,18 +117,7 @@ function renderFindings({ diagnosis: { findings, unchecked }, usage }) {
   if (find("#verdict").textContent !== verdict) find("#verdict").textContent = verdict;
   find("#verdict").className = `banner ${findings[0]?.severity ?? (hasGaps ? "" : "ok")}`;
   document.title = `${verdict} · ${usage.member} · retcd`;
-  const cards = findings.map((finding) =>
-    html(
-      "article",
-      `card finding ${finding.severity}`,
-      html("h3", "", html("span", "state", finding.severity === "critical" ? "Critical " : "Warning "), sentence(finding.summary)),
-      html("p", "evidence", `${sentence(finding.evidence)}.`),
-      html("p", "", `${finding.advice}:`),
-      html("code", "", finding.command),
-      html("p", "evidence", `Manual: /usr/share/retcd/docs/${finding.page}`),
-    ),
-  );
-  update("#findings", ...cards);
+  update("#findings", ...findings.map(card));
   find("#limits").hidden = unchecked.length === 0;
   find("#limits summary").textContent = `Not checked (${unchecked.length})`;
   update("#limits ul", ...unchecked.map(({ members, reason }) => html("li", "", members.length > 0 ? `${members.join(", ")}: ${reason}` : reason)));
@@ -119,7 +128,7 @@ function renderMembers({ id, members, diagnosis }) {
   const committed = Math.max(...members.map((member) => member.facts?.commit_index ?? 0));
   const rows = members.map((member) => {
     const { facts } = member;
-    const finding = diagnosis.findings.find((found) => found.member === label(member));
+    const finding = diagnosis.findings.flatMap((cause) => [cause, ...cause.related]).find((found) => found.member === label(member));
     const isReached = members.some((other) => other.facts?.links.some((link) => link.to === member.id && link.is_up));
     let [style, state] = finding ? [finding.severity, "Needs attention"] : ["ok", "Healthy"];
     if (!facts) [style, state] = isReached ? ["", "Not checked"] : ["critical", "Down"];

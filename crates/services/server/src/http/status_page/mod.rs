@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use diagnosis::{Check, Cluster, Diagnosis, Member, diagnose};
+use diagnosis::{Check, Cluster, Diagnosis, Member, by_cause, diagnose};
 use serde_json::json;
 use tokio::task::JoinSet;
 use tonic::metadata::MetadataMap;
@@ -103,9 +103,10 @@ async fn status(
     let grouping = Grouping { prefix: Vec::new(), depth: PREFIX_DEPTH };
     let usage = usage::collect(server, watching, grouping, usage::Scan::Recent, TABLE_ROWS).await?;
     let cluster = cluster(server).await;
+    let Diagnosis { findings, unchecked, notes } = diagnose_from_here(&cluster);
     Ok(json!({
         "id": server.local.member_id.to_string(),
-        "diagnosis": diagnose_from_here(&cluster),
+        "diagnosis": { "findings": by_cause(findings), "unchecked": unchecked, "notes": notes },
         "members": cluster.members,
         "usage": usage,
         "history": server.history.points(&facts::sample(server)),
