@@ -2,7 +2,6 @@
 
 import json
 import os
-import shlex
 import signal
 import subprocess
 import tempfile
@@ -17,6 +16,8 @@ from manual.reader import Reader
 
 # The client's round robin takes this many writes to each member several times.
 SOME_WRITES = 20
+# The manual of the last release keeps the files in the home directory.
+ENTER = "[ ! -d ~/cluster ] || cd ~/cluster"
 
 
 def require(condition: object, complaint: str) -> None:
@@ -36,7 +37,7 @@ class Admin:
         self._written: set[str] = set()
 
     def run(self, script: str) -> str:
-        return self.network["admin"].run(script)
+        return self.network["admin"].run(f"{ENTER}\n{script}")
 
     def etcdctl(self, arguments: str) -> str:
         return cluster.etcdctl(self.network, arguments)
@@ -48,8 +49,8 @@ class Admin:
         self.run(pages.merge_command(json.dumps({"etcd": {"hosts": {name: variables}}})))
 
     def _start(self, playbook: str) -> subprocess.Popen[bytes]:
-        arguments = shlex.split(f"timeout --foreground {PLAYBOOK_SECONDS} ansible-playbook -i etcd.yml retcd.cluster.{playbook}")
-        command = self.network["admin"].command(*arguments)
+        script = f"{ENTER}; exec timeout --foreground {PLAYBOOK_SECONDS} ansible-playbook -i etcd.yml retcd.cluster.{playbook}"
+        command = self.network["admin"].command("bash", "-c", script)
         with self.log.open("a") as log:
             print(f"== {playbook}", file=log, flush=True)
             return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
@@ -65,8 +66,8 @@ class Admin:
             require(status == 0, f"`{playbook}` fails:\n{output[-3000:]}")
         return output
 
-    def kill_apply_when(self, has_happened: Callable[[], bool]) -> None:
-        process = self._start("apply")
+    def kill_apply_when(self, has_happened: Callable[[], bool], arguments: str = "") -> None:
+        process = self._start(f"apply {arguments}")
         while not has_happened():
             with suppress(subprocess.TimeoutExpired):
                 raise Failure(f"the playbook ends before the kill, with the status {process.wait(0.02)}")
@@ -87,7 +88,8 @@ class Admin:
         require(len(restarted) == count, f"{count} members should restart, but these did: {restarted}")
 
     def _read_files(self) -> set[str]:
-        script = """for path in ~/{pki,backup.key,retcd-{setup*,history*}} /etc/{etcd,passwd,systemd/system} /var/lib/dpkg/status; do
+        script = """for path in ~/{.,cluster}/{pki,backup.key,retcd-{setup*,history*}} /etc/{etcd,passwd,systemd/system} \\
+            /var/lib/dpkg/status; do
             [ ! -e $path ] || find $path -type f -printf "$HOSTNAME:%p %C@\\n"
         done"""
         return {line for machine in self.network.values() if machine.is_on for line in machine.run(script).splitlines()}
@@ -116,9 +118,9 @@ class Admin:
         self.etcdctl("endpoint health --cluster")
 
     @contextmanager
-    def writing(self, client: str = "root") -> Iterator[None]:
+    def writing(self, settings: str = "~/etcdctl.env") -> Iterator[None]:
         """One client writes from before the block until after it. No write fails, and the cluster has all writes of the case."""
-        script = f". pki/clients/{client}/etcdctl.env; exec writer /writes/{len(self._written)}/"
+        script = f"{ENTER}; . {settings}; exec writer /writes/{len(self._written)}/"
         with tempfile.NamedTemporaryFile() as file:
             output = Path(file.name)
             command = self.network["admin"].command("bash", "-ec", script)

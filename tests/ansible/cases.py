@@ -6,6 +6,8 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 
+import clients
+import company
 import layer
 from admin import Admin, require
 from manual import cluster, pages, retry, write
@@ -104,9 +106,10 @@ def site(admin: Admin) -> None:
     admin.set_host("etcd-3", {"retcd_address": None})
 
     variables = {"top": "/data", "retcd_settings": {"data-dir": "{{ top }}/{{ inventory_hostname }}/etcd"}}
-    write(admin.network["admin"].root / "root/site.yml", json.dumps([{"import_playbook": "retcd.cluster.apply", "vars": variables}]))
+    playbook = [{"import_playbook": "retcd.cluster.apply", "vars": variables}]
+    write(admin.network["admin"].root / "root/cluster/site.yml", json.dumps(playbook))
     admin.run("git init -q inventory; ansible-playbook -i inventory site.yml; ansible -i inventory all --list-hosts | grep 'hosts (3)'")
-    admin.run("git -C inventory add -A; git -C inventory clean -xdf; cd .local/share/retcd/root/inventory; ls backup.key pki/ca")
+    admin.run("git -C inventory add -A; git -C inventory clean -xdf; cd ~/.local/share/retcd/root/cluster/inventory; ls backup.key pki/ca")
     admin.run("! git -C inventory grep --cached -E 'PRIVATE KEY|AGE-SECRET-KEY'")
     for name in MEMBERS:
         admin.network[name].run(f"test -e /run/chosen -a -d /data/{name}/etcd/member")
@@ -143,6 +146,12 @@ def presented_certificates(admin: Admin) -> set[str]:
 def upgrade(admin: Admin) -> None:
     """The inventory and the secrets stay where the last release's collection has left them."""
     set_up_as_in(admin, layer.LAST)
+    admin.run("ln -s ~/pki/clients/root/etcdctl.env ~")
+    admin.set_vars(retcd_applications=[{"name": "shop", "read": "/a/,/b/", "readwrite": ["/shop/"]}])
+    admin.play("apply")
+    admin.etcdctl("user add by-hand:secret; etcdctl user grant-role by-hand shop")
+    read_access = "user list; etcdctl user get by-hand; etcdctl role get shop; etcdctl user get shop | sed 's/ retcd-inventory//'"
+    access = admin.etcdctl(read_access)
     old = admin.run("etcd --version")
     read_secrets = "find pki backup.key -type f -name '*key*' -exec sha256sum {} + | sort"
     secrets = admin.run(read_secrets)
@@ -150,6 +159,8 @@ def upgrade(admin: Admin) -> None:
     require(layer.LAST.number not in admin.run("ansible-galaxy collection list retcd.cluster"), "the old collection is still installed")
     upgrade_and_roll_back(admin, layer.LAST, old)
     require(admin.run(read_secrets) == secrets, "a key has changed")
+    require(admin.etcdctl(read_access) == access, f"the access has changed:\n{admin.etcdctl(read_access)}")
+    admin.run(". pki/clients/shop/etcdctl.env; etcdctl put /shop/colour blue")
     admin.run("git init -q")
     output = " ".join(admin.play("apply --check").split())
     require(output.count("git can delete or publish") == 2, f"pki and backup.key should each get a warning:\n{output[-3000:]}")
@@ -213,7 +224,7 @@ def bad_change(admin: Admin) -> None:
 def killed(admin: Admin) -> None:
     install_and_describe(admin, layer.DEB)
     database = "var/lib/etcd/default/member/snap/db"
-    for name, path in [("admin", "root/pki"), ("etcd-1", database), ("etcd-2", database)]:
+    for name, path in [("admin", "root/cluster/pki"), ("etcd-1", database), ("etcd-2", database)]:
         admin.kill_apply_when((admin.network[name].root / path).exists)
     admin.play("apply")
     admin.check_voters(MEMBERS)
@@ -288,6 +299,7 @@ def wrong_input(admin: Admin) -> None:
         "vars: {retcd_settings: {snapshot-count: many}}": "snapshot-count",
         "vars: {retcd_settings: {force-new-cluster: true}}": "force-new-cluster",
         "vars: {retcd_settings: {data-dir: /srv/etcd}}": "moves no data",
+        "vars: {retcd_settings: {audit-log-outputs: /var/log/audit.log}}": "cannot write the file",
         "vars: {retcd_package: missing.deb}": "missing.deb",
         "vars: {retcd_backup_url: /mnt/missing}": "/mnt/missing",
         "vars: {retcd_backup_url: /srv}": "that it shares",
@@ -317,6 +329,7 @@ def conventions(admin: Admin) -> None:
             chmod +x /usr/local/bin/$name
         done
         ansible-galaxy collection install retcd-cluster-*.tar.gz""")
+    create_directory(admin)
     report(admin.run("ansible-playbook --version").splitlines()[0])
     for name in MEMBERS:
         admin.network[name].run("rm -r .ssh")
@@ -344,7 +357,7 @@ def conventions(admin: Admin) -> None:
     admin.set_vars(retcd_settings={"max-txn-ops": 321})
     with admin.changing_nothing():
         require("+ETCD_MAX_TXN_OPS=321" in admin.play("apply -vvv --check --diff"), "--diff does not show the new setting")
-    with admin.writing("shop"), admin.restarting(1):
+    with admin.writing("pki/clients/shop/etcdctl.env"), admin.restarting(1):
         admin.play("apply -vvv --diff --limit Rack_3")
     admin.check_setting("max-txn-ops", 321, count=1)
     check_no_secret(admin, "the playbooks' output", admin.log.read_text())
@@ -395,8 +408,13 @@ def rpm(admin: Admin) -> None:
 
 def install_and_describe(admin: Admin, package: str) -> None:
     admin.run(f"apt install -y {layer.DEB}; ansible-galaxy collection install retcd-cluster-*.tar.gz")
+    create_directory(admin)
     add_hosts(admin, MEMBERS)
     admin.set_vars(retcd_package=package, retcd_backup_url="/mnt/backups")
+
+
+def create_directory(admin: Admin) -> None:
+    admin.run("install -d -m 700 ~/cluster; ln -s ~/cluster/pki/clients/root/etcdctl.env ~")
 
 
 def add_hosts(admin: Admin, names: list[str]) -> None:
@@ -422,6 +440,11 @@ class Case:
 
 CASES = [
     Case(conventions, "empty"),
+    Case(company.company_ca, "empty", members=5),
+    Case(company.adoption, "empty"),
+    Case(company.adoption_of_another_layout, "empty"),
+    Case(clients.kubernetes),
+    Case(clients.browser),
     Case(settings),
     Case(upgrade, "empty"),
     Case(grow, members=5),

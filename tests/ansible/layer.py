@@ -8,6 +8,7 @@ from pathlib import Path
 from manual import ROOT, TARGET, call, image, write
 
 TOOLS = TARGET / "ansible-tests"
+API_SERVER = TOOLS / "kubernetes/bin/kube-apiserver"
 
 
 @dataclass(frozen=True)
@@ -55,6 +56,10 @@ def fetch(cases: list[str]) -> None:
         call(ROOT / "tests/upgrade/build", LAST.commit)
     if "rpm" in cases:
         image.download(TOOLS / "rpm", ["rpm"])
+    if "browser" in cases:
+        image.download(TOOLS / "browser", ["chromium", "libnss3-tools"])
+    if "kubernetes" in cases and not API_SERVER.exists():
+        call("micromamba", "create", "-y", "-q", "-p", API_SERVER.parents[1], "-c", "conda-forge", "kubernetes-server")
     if "conventions" in cases:
         # The newest Ansible needs a newer Python than Debian has.
         for prefix, packages in [(TARGET / "weed", ["seaweedfs"]), (TOOLS / "python", ["python=3.15", "pip"])]:
@@ -71,6 +76,11 @@ def extend(cases: list[str], root: Path) -> None:
         add_last_collection(root)
     if "rpm" in cases:
         add_rpms(root)
+    if "browser" in cases:
+        for package in (TOOLS / "browser").glob("*.deb"):
+            call("sh", "-c", 'dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink -C "$1"', package, root)
+    if "kubernetes" in cases:
+        call("install", API_SERVER, root / "usr/local/bin")
     if "conventions" in cases:
         call("install", TARGET / "weed/bin/weed", root / "usr/local/bin")
         call("cp", "-a", TOOLS / "python", root / "opt/python")

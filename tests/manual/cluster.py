@@ -10,7 +10,7 @@ INSTALLATION = "/etc/etcd /etc/default/etcd /etc/systemd/system /var/lib/dpkg/st
 
 
 def etcdctl(network: Network, arguments: str) -> str:
-    return network["admin"].run(f". pki/clients/root/etcdctl.env; etcdctl {arguments}")
+    return network["admin"].run(f". ~/etcdctl.env; etcdctl {arguments}")
 
 
 def wait_until_healthy(network: Network) -> None:
@@ -28,7 +28,7 @@ def has_changes(playbook_output: str) -> bool:
 
 def read_configuration(network: Network) -> list[str]:
     """Returns the checksums of the inventory, the secrets, and the members' settings and packages."""
-    paths = {"admin": "etcd.yml pki backup.key"} | dict.fromkeys(MEMBERS, INSTALLATION)
+    paths = {"admin": "cluster/{etcd.yml,pki,backup.key}"} | dict.fromkeys(MEMBERS, INSTALLATION)
     return [network[name].run(f"find {paths[name]} -type f -exec cksum {{}} + | sort") for name in paths]
 
 
@@ -37,7 +37,7 @@ def check_ready_for_next_task(network: Network, configuration: list[str]) -> Non
     wait_until_healthy(network)
     # A restored cluster decides its version some seconds after it has begun to serve.
     curl = 'curl -sS --cacert "$ETCDCTL_CACERT" --cert "$ETCDCTL_CERT" --key "$ETCDCTL_KEY" https://10.4.7.121:2379/version'
-    retry(lambda: network["admin"].run(f". pki/clients/root/etcdctl.env; {curl} | jq -e '.etcdcluster == \"3.7.0\"'"))
+    retry(lambda: network["admin"].run(f". ~/etcdctl.env; {curl} | jq -e '.etcdcluster == \"3.7.0\"'"))
     members = etcdctl(network, "member list")
     rows = [line.split(", ") for line in members.splitlines()]
     if sorted((row[2], row[5]) for row in rows) != [(name, "false") for name in MEMBERS]:
@@ -47,4 +47,4 @@ def check_ready_for_next_task(network: Network, configuration: list[str]) -> Non
     if read_configuration(network) != configuration:
         output = network["admin"].run("apply --check --diff")
         if has_changes(output):
-            raise Failure(f"the cluster differs from ~/etcd.yml:\n{output}")
+            raise Failure(f"the cluster differs from its inventory:\n{output}")

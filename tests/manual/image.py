@@ -59,7 +59,8 @@ def build(directory: Path, programs: Path, extend: Callable[[Path], None] | None
     call("cp", *DOWNLOADS.glob("*.deb"), root / "tmp")
     call("install", "-D", HERE / "machine.sh", root / "usr/local/bin/machine")
     call("install", HERE / "inventory", root / "usr/local/bin")
-    write(root / "usr/local/bin/apply", '#!/bin/sh\nexec ansible-playbook -i ~/etcd.yml retcd.cluster.apply "$@"\n', 0o755)
+    apply = 'cd; [ ! -d cluster ] || cd cluster; exec ansible-playbook -i etcd.yml retcd.cluster.apply "$@"'
+    write(root / "usr/local/bin/apply", f"#!/bin/sh\n{apply}\n", 0o755)
     shutil.copy(HERE / "prepare.sh", root / "tmp")
     call_inside(root, "bash", "/tmp/prepare.sh")
     add_retcd(root, directory / "retcd", programs)

@@ -13,7 +13,13 @@ MEMBERS = ["etcd-1", "etcd-2", "etcd-3"]
 MACHINES = ["admin", *MEMBERS, "etcd-4"]
 PRODUCTION = "docs/start/production.md"
 # The page that builds each setup.
-SETUPS = {"production": PRODUCTION, "plain": "docs/start/plain-cluster.md", "empty": None, "single": None}
+SETUPS = {
+    "production": PRODUCTION,
+    "plain": "docs/start/plain-cluster.md",
+    "cfssl": "docs/start/cfssl-cluster.md",
+    "empty": None,
+    "single": None,
+}
 # Refused, so that no command is left out by mistake.
 AMBIGUOUS_LANGUAGES = {"", "bash", "shell", "shell-session", "zsh"}
 

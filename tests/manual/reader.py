@@ -64,7 +64,7 @@ class Reader:
             if machine.is_on and (machine.root / "etc/etcd").exists():
                 limit.add(name)
         merge = pages.merge_command(json.dumps({"etcd": {"hosts": hosts}}))
-        playbook = f"ansible-playbook -i etcd.yml retcd.cluster.prepare --limit {','.join(sorted(limit))}"
+        playbook = f"ansible-playbook -i cluster/etcd.yml retcd.cluster.prepare --limit {','.join(sorted(limit))}"
         self._follow_block(Block(block.place, "sh", ["admin"], f"{merge}\n{playbook}"))
 
     def _follow_block(self, block: Block) -> None:
@@ -81,7 +81,7 @@ class Reader:
                 raise Failure(f"{block.place}: on {name}, {failure}\nThe members' logs:\n{journals}") from None
 
     def _open(self, command: list[str]) -> Shell:
-        return self._shells.enter_context(closing(Shell(command, self._network["admin"].root / "root/backup.key")))
+        return self._shells.enter_context(closing(Shell(command, self._network["admin"].root / "root/cluster/backup.key")))
 
     def _run(self, block: Block, machine: Machine) -> None:
         text = block.text if block.kind == "hidden" else pages.fill_in(block.text, machine.values())

@@ -37,6 +37,8 @@ class Inventory(Cluster):
             ({"retcd_address": "127.0.0.1"}, "cannot reach it"),
             ({"retcd_applications": [{"name": "m1", "read": ["/"]}]}, "in use"),
             ({"retcd_applications": [{"name": "shop", "read": [""]}]}, "needs prefixes"),
+            ({"retcd_applications": [{"name": "shop", "read": "/a/, /b/"}]}, "read: [/a/, /b/]"),
+            ({"retcd_adopt": True}, "needs the members' present certificates"),
             ({"retcd_etcdutl": "/missing/etcdutl"}, "needs etcdutl"),
             ({"retcd_etcdutl": "true"}, "too old"),
             ({"listen-metrics-urls": "http://127.0.0.1:2381"}, "Indent it"),

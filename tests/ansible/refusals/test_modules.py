@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest import mock
 
 import yaml
-from ansible_collections.retcd.cluster.plugins.module_utils import machine, other_etcd
+from ansible_collections.retcd.cluster.plugins.module_utils import foreign, machine, other_etcd, paths
 from ansible_collections.retcd.cluster.plugins.module_utils.machine import Refusal
 from ansible_collections.retcd.cluster.plugins.modules import files, install, member, probe, store
 
@@ -37,14 +37,13 @@ class Modules(Case):
             machine.run("sh", "-c", 'printf "%s\\n" "$0" "$0" "Error: no leader" >&2; false', line)
 
     def test_member_stops_only_if_the_others_are_a_quorum(self):
-        self.stub(machine, "own_settings", return_value={"ETCD_NAME": "a"})
         etcdctl = self.stub(member, "Etcdctl").return_value
         etcdctl.members.return_value = [{"name": name, "clientURLs": [name]} for name in "abc"]
         etcdctl.serving.return_value = {"b", "c"}
-        member.check_spare([])
+        member.check_spare([], {}, "a")
         etcdctl.serving.return_value = {"b"}
         with self.refusing("First bring back or replace c"):
-            member.check_spare([])
+            member.check_spare([], {}, "a")
 
     def test_member_that_does_not_serve(self):
         self.stub(member, "Etcdctl").return_value.serving.return_value = set()
@@ -62,12 +61,50 @@ class Modules(Case):
         self.stub(files, "RUNTIME", new=runtime)
         self.stub(machine, "Etcdctl").return_value.side_effect = Refusal("Too small.")
         with self.refusing("keeps its old settings. Too small."):
-            files.write_files(module(files={str(runtime): base64.b64encode(b"new")}, data_dirs=[], reload=True))
+            new = {str(runtime): base64.b64encode(b"new")}
+            files.write_files(module(files=new, data_dirs=[], adopted_dirs=[], is_shared=False, reload=True))
         self.assertEqual(runtime.read_text(), "old")
 
-        self.stub(machine, "run", side_effect=Refusal(""))
-        with self.refusing("cannot write to"):
-            files.write_files(module(files={}, data_dirs=[str(self.directory / "data")], reload=False))
+    def test_paths_that_the_member_cannot_use(self):
+        self.stub(paths, "has_user", return_value=False)
+        self.stub(paths, "ETC", new=self.directory / "etc")
+        self.directory.chmod(0o755)
+        closed, shared = self.put("closed/file").parent, self.put("shared/key.pem", "text").parent
+        closed.chmod(0o700)
+        shared.chmod(0o777)
+        for directories, outputs, text in [
+            ([f"{closed}/data"], [], "Let it enter"),
+            ([f"{closed}/file/data"], [], "is no directory"),
+            ([], [f"{self.directory}/logs/audit.log"], "cannot write the file"),
+            ([], [str(shared)], "cannot write the file"),
+        ]:
+            self.assertIn(text, "".join(paths.find_unwritable(directories, outputs)))
+        outputs = [f"{shared}/audit.log", f"{self.directory}/data/log", "/var/lib/etcd/new.log"]
+        self.assertEqual(list(paths.find_unwritable([f"{self.directory}/data"], outputs)), [])
+
+        given = dict.fromkeys([*paths.PAIRS, *paths.PAIRS.values()], f"{shared}/key.pem") | {"ca": f"{closed}/file", "crl": "/missing"}
+        errors = " ".join(paths.find_unusable(given))
+        for text in ["/missing is missing", f"cannot read {closed}/file", "has no certificate", "is not the key of"]:
+            self.assertIn(text, errors)
+
+    def test_foreign_member_reports_its_own_settings(self):
+        rows = [("name", "a", "flag"), ("data-dir", "", "default"), ("max-txn-ops", "128", "default"), ("wal-dir", "wal/", "flag")]
+        settings = [{"name": name, "value": value, "source": source} for name, value, source in rows]
+        etcdctl = mock.Mock(return_value=json.dumps([{"settings": settings}]))
+        self.put("7/environ", "HOME=/\0no_proxy=a\0")
+        (self.directory / "7/cwd").symlink_to("/srv")
+        self.put("7/cmdline", "docker\0run\0etcd")
+        with self.refusing("a script or a container"):
+            foreign.describe(7, etcdctl, self.directory)
+        self.put("7/cmdline", "/opt/etcd\0")
+        self.stub(paths, "has_user", side_effect=[False, True, True])
+        with self.refusing("the user etcd is missing"):
+            foreign.describe(7, etcdctl, self.directory)
+        expected = {"flags": {"name": "a", "data-dir": "/srv/a.etcd", "wal-dir": "/srv/wal"}, "variables": ["no_proxy"]}
+        self.assertEqual(foreign.describe(7, etcdctl, self.directory), expected)
+        etcdctl.side_effect = Refusal("Unimplemented.")
+        with self.refusing("must be retcd's"):
+            foreign.describe(7, etcdctl, self.directory)
 
     def test_wrong_package(self):
         self.stub(install, "run", side_effect=["etcd", "retcd", Refusal("package retcd does not verify: no signature.")])

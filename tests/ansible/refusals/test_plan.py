@@ -8,7 +8,7 @@ from contextlib import suppress
 from unittest import mock
 
 from ansible_collections.retcd.cluster.plugins.module_utils.machine import DIGEST
-from ansible_collections.retcd.cluster.plugins.plugin_utils import elsewhere
+from ansible_collections.retcd.cluster.plugins.plugin_utils import elsewhere, outdated
 
 from .cluster import Cluster
 
@@ -30,6 +30,8 @@ class EmptyMachines(Cluster):
             ({"address_error": "in use"}, "cannot listen"),
             ({"unknown_names": ["192.0.2.3"]}, "m2 cannot resolve 192.0.2.3"),
             ({"has_store": False}, "m2 has no directory"),
+            ({"is_store_writable": False}, "cannot write to /mnt/backups"),
+            ({"path_errors": ["the file /log"]}, "m2: the file /log"),
         ]:
             with self.subTest(info), mock.patch.dict(self.infos["m2"], info):
                 self.refuses(text)
@@ -214,6 +216,18 @@ class RunningCluster(Cluster):
             self.pki("rotate-ca", step)
             self.apply()
         self.refuses_return_before("finish")
+
+    def test_deleted_entry_loses_its_certificate_also_after_another_playbook_has_run(self):
+        self.pki("add-client", "by-hand")
+        with mock.patch.dict(self.vars, retcd_applications=[{"name": "old", "roles": ["root"]}]):
+            self.apply()
+        record = outdated.record(self.survey(), max(outdated.history(self.survey())))
+        for info in self.infos.values():
+            info["record"] = record
+        self.assertEqual([command[1::2] for command in self.plan().commands], [["revoke", "old"]])
+        self.apply()
+        self.pki("add-client", "old")
+        self.assertEqual(self.plan().commands, [])
 
     def test_member_that_was_set_up_by_hand(self) -> None:
         del self.infos["m2"]["settings"][DIGEST]

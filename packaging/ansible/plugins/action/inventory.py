@@ -7,7 +7,10 @@ from ansible import constants, context
 from ..module_utils.machine import Result
 from ..plugin_utils import lock, review, settings
 from ..plugin_utils.action import Action
+from ..plugin_utils.inventory import Host
 from ..plugin_utils.secrets import Secrets
+
+NO_FILES = ["", "default", "stdout", "stderr", "systemd/journal", "/dev/stdout", "/dev/stderr"]
 
 
 class ActionModule(Action):
@@ -21,8 +24,17 @@ class ActionModule(Action):
         unread = review.find_unread(list(context.CLIARGS.get("args", [])), task_vars["ansible_inventory_sources"])
         for warning in [*unread, *review.check_place(secrets, sources), *review.check_hosts(hosts, secrets), *secrets.check()]:
             self.warn(warning)
-        rows = []
-        for host in hosts:
-            data_dir = host.settings.get("data-dir", settings.DATA_DIR)
-            rows.append({"host": host.host, "address": host.address, "data_dir": data_dir, "backup_url": host.options["backup_url"]})
-        return {"changed": False, "hosts": rows}
+        return {"changed": False, "hosts": [describe(host) for host in hosts]}
+
+
+def describe(host: Host) -> Result:
+    outputs = ",".join(host.settings.get(flag, "") for flag in ["log-outputs", "audit-log-outputs"]).split(",")
+    return {
+        "host": host.host,
+        "address": host.address,
+        "client_url": host.client_url,
+        "data_dir": host.settings.get("data-dir", settings.DATA_DIR),
+        "wal_dir": host.settings.get("wal-dir", ""),
+        "outputs": [output for output in outputs if output not in NO_FILES],
+        **{name: host.options[name] for name in ["backup_url", "certificates", "adopt"]},
+    }

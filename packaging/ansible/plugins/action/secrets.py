@@ -27,6 +27,11 @@ class ActionModule(Action):
         if plan["is_setup"]:
             secrets.setup_marker.parent.mkdir(0o700, parents=True, exist_ok=True)
             secrets.setup_marker.touch()
+        elif secrets.is_external and task_vars["__retcd_goal"] == "apply":
+            # After an adoption, a marker of an earlier attempt would turn on authentication.
+            secrets.setup_marker.unlink(missing_ok=True)
+        if commands:
+            secrets.key.parent.mkdir(0o700, parents=True, exist_ok=True)
         before = client_certificates(secrets)
         try:
             for command in commands:
@@ -41,12 +46,13 @@ class ActionModule(Action):
             self.warn(f"{survey.options['history']} has a new line. Keep that file with the inventory; in git, commit and push both.")
         if commands:
             secrets.record_inventory(str(task_vars.get("inventory_file", "")))
-            self.warn(f"Keep a private, current copy of {secrets.pki} and {secrets.key} on another machine.")
+            paths = secrets.key if secrets.is_external else f"{secrets.pki} and {secrets.key}"
+            self.warn(f"Keep a private, current copy of {paths} on another machine.")
             for warning in secrets.check():
                 self.warn(warning)
         changed = {path.parent for path, content in client_certificates(secrets).items() if before.get(path) != content}
         for folder in sorted(changed - {secrets.pki / "clients/root"}):
-            self.warn(f"{folder} has new certificates. Copy it to its application.")
+            self.warn(f"{folder} has new certificates. Copy it to its application or person.")
         return result
 
 

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import base64
 import json
+import re
 import ssl
 from datetime import timezone
 
 from cryptography import x509
 
-from ..module_utils.machine import PKI, RUN_RECORD, Refusal, Result
-from ..plugin_utils import outdated
+from ..module_utils.machine import PKI, RUN_RECORD, RUNTIME, Refusal, Result
+from ..plugin_utils import external, outdated
 from ..plugin_utils.action import Action
-from ..plugin_utils.settings import DATA_DIR
+from ..plugin_utils.settings import DATA_DIR, PEER_NAMES
 from ..plugin_utils.survey import Machine, Survey
 
 
@@ -25,35 +26,47 @@ class ActionModule(Action):
         if kind == "store":
             return self._call("store", store_arguments(survey, machine, plan), task_vars)
 
-        arguments: Result = {}
+        arguments: Result = {"is_shared": survey.secrets.is_external}
         if kind == "settings":
             wanted = survey.settings(machine.host)
             files = wanted.files()
             arguments["reload"] = machine.is_running and not plan["hosts"][machine.host.host]["needs_restart"]
+            directories = sorted({wanted.flags["data-dir"], wanted.flags.get("wal-dir", wanted.flags["data-dir"])})
             # The service creates the default one.
-            directories = {wanted.flags["data-dir"], wanted.flags.get("wal-dir", DATA_DIR)} - {DATA_DIR}
-            arguments["data_dirs"] = [] if machine.has_data else sorted(directories)
+            arguments["data_dirs"] = [] if machine.has_data else [path for path in directories if path != DATA_DIR]
+            arguments["adopted_dirs"] = directories if machine.is_foreign else []
+        elif kind == "peer_names":
+            files, arguments["reload"] = with_peer_names(survey, machine), True
         elif self._task.check_mode and any(command[1] != "add-client" for command in plan["commands"]):
             return {"changed": True}
         elif survey.secrets.is_revoked(machine.host.name):
             return {"changed": False}
-        elif not (files := survey.secrets.member_files(machine.host.name)):
-            raise Refusal(f"{survey.secrets.pki} has no folder for {machine.host.name}.")
         else:
-            check_certificates(survey, machine)
+            files = external.member_files(machine) if survey.secrets.is_external else checked_certificates(survey, machine)
             # A member gets its certificates before any other change, so the record goes with them.
             if not self._task.check_mode:
                 record = outdated.record(survey, max(outdated.history(survey)))
                 files = {str(RUN_RECORD): json.dumps(record, sort_keys=True).encode()} | files
-        arguments["files"] = {path: base64.b64encode(content).decode() for path, content in machine.lacks(files).items()}
-        return self._call("files", arguments, task_vars) if arguments["files"] else {"changed": False}
+        changed = files if machine.is_foreign else machine.lacks(files)
+        arguments["files"] = {path: base64.b64encode(content).decode() for path, content in changed.items()}
+        return self._call("files", arguments, task_vars) if changed else {"changed": False}
 
     def _call(self, module: str, arguments: Result, task_vars: Result) -> Result:
         return dict(self._execute_module(module_name=f"retcd.cluster.{module}", module_args=arguments, task_vars=task_vars))
 
 
-def check_certificates(survey: Survey, machine: Machine) -> None:
+def with_peer_names(survey: Survey, machine: Machine) -> dict[str, bytes]:
+    """Returns the member's runtime file with only this change. A new member needs it before the others have their turns."""
+    if not survey.secrets.is_external or machine.host.has_own_peer_names:
+        return {}
+    line = f"{PEER_NAMES}: {json.dumps(survey.peer_names())}"
+    return {str(RUNTIME): re.sub(rf"(?m)^{PEER_NAMES}: .*", lambda _: line, machine.info["runtime"]).encode()}
+
+
+def checked_certificates(survey: Survey, machine: Machine) -> dict[str, bytes]:
     """All members get their certificates at once, so unusable ones would stop the whole cluster."""
+    if not (files := survey.secrets.member_files(machine.host.name)):
+        raise Refusal(f"{survey.secrets.pki} has no folder for {machine.host.name}.")
     # etcdutl may have written the revocation lists again since the plan.
     outdated.check(survey)
     folder = survey.secrets.pki / "members" / machine.host.name
@@ -72,6 +85,7 @@ def check_certificates(survey: Survey, machine: Machine) -> None:
             raise Refusal(f"{path} has expired, and was not sent. Use the newest copy of pki, or run the playbook retcd.cluster.apply.")
         if validity(certificate, "before") > machine.info["time"]:
             raise Refusal(f"{path} is not yet valid by the member's clock. Correct the clocks, and run `etcdutl pki renew`.")
+    return files
 
 
 def validity(certificate: x509.Certificate, end: str) -> float:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -23,6 +24,23 @@ CREDENTIALS = ETC / "s3-credentials"
 PACKAGE_RECORD = ETC / "package.json"
 # The last run that changed the inventory or the pki. See plugin_utils/outdated.py.
 RUN_RECORD = ETC / "last-run.json"
+# The flag that names each file of `retcd_certificates`.
+TLS_FLAGS = {
+    "ca": "trusted-ca-file",
+    "cert": "cert-file",
+    "key": "key-file",
+    "crl": "client-crl-file",
+    "peer_ca": "peer-trusted-ca-file",
+    "peer_cert": "peer-cert-file",
+    "peer_key": "peer-key-file",
+    "peer_crl": "peer-crl-file",
+    "root_cert": "auto-join-cert-file",
+    "root_key": "auto-join-key-file",
+}
+# The role of the users that come from the inventory. It has no permissions.
+MARK = "retcd-inventory"
+# The members share a backup directory through the group etcd, so it has this ID on all of them.
+GID = 2379
 # This variable of the member has a checksum of all settings that need a restart. Comparing it with that of the running process finds a
 # restart that an interrupted run still owes.
 DIGEST = "RETCD_SETTINGS_DIGEST"
@@ -143,6 +161,21 @@ def own_settings() -> dict[str, str]:
     return parse_variables(read(CONF).decode(errors="replace"))
 
 
+def variable(flag: str) -> str:
+    return "ETCD_" + flag.upper().replace("-", "_")
+
+
+def own_certificates() -> dict[str, str]:
+    """Returns the paths in the member's settings, by their keys in `retcd_certificates`."""
+    settings = own_settings()
+    return {name: settings[variable(flag)] for name, flag in TLS_FLAGS.items() if variable(flag) in settings}
+
+
+def split_certificates(pem: str) -> list[str]:
+    """Leaves out a key that is in the same file."""
+    return re.findall(r"(?s)-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", pem)
+
+
 def service() -> dict[str, str]:
     names = "ActiveState,MainPID,UnitFileState,ExecStart,Job,NRestarts,FragmentPath"
     return parse_variables(run("systemctl", "show", "--property", names, "etcd.service"))
@@ -154,8 +187,9 @@ def binary() -> str:
 
 
 def tool(name: str) -> Path:
-    """Returns etcdctl or etcdutl. Those of the archive are in /usr/local/bin."""
-    return Path("/usr/local/bin" if binary() == "/usr/local/bin/etcd" else "/usr/bin") / name
+    """Returns etcdctl or etcdutl: the one beside the member's binary, or else the package's."""
+    beside = Path(binary() or "/usr/bin/etcd").with_name(name)
+    return beside if beside.exists() else Path("/usr/bin") / name
 
 
 def binary_state() -> str:
@@ -168,14 +202,13 @@ def binary_state() -> str:
 
 
 class Etcdctl:
-    """Without endpoints, it talks to this machine's member."""
+    """The endpoints and the certificates default to those in the member's settings."""
 
-    def __init__(self, endpoints: Sequence[str] = ()) -> None:
+    def __init__(self, endpoints: Sequence[str] = (), certificates: Mapping[str, str] | None = None) -> None:
         self.endpoints = ",".join(endpoints) or own_settings().get("ETCD_ADVERTISE_CLIENT_URLS", "")
-        # A member of an earlier setup has no certificate for root yet. Its own is enough to look.
-        self.is_root = (PKI / "root.pem").exists()
-        stem = PKI / ("root" if self.is_root else "server")
-        self._command = [str(tool("etcdctl")), f"--cacert={PKI}/client-ca.pem", f"--cert={stem}.pem", f"--key={stem}-key.pem"]
+        paths = certificates or own_certificates()
+        flags = {"cacert": "ca", "cert": "root_cert", "key": "root_key"}
+        self._command = [str(tool("etcdctl")), *(f"--{flag}={paths.get(name, '')}" for flag, name in flags.items())]
 
     def __call__(self, *arguments: str, check: bool = True) -> str:
         return run(*self._command, f"--endpoints={self.endpoints}", *arguments, check=check)

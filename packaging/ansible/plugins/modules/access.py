@@ -1,23 +1,30 @@
 #!/usr/bin/python
-"""Users and roles. A role gets its permissions last, so one that has some but no user is not from an interrupted run."""
+"""Makes the users and roles equal to the inventory's entries.
+
+The user of each entry has the empty role `MARK`. By that, a later run knows the user of a deleted entry, also after a restore. A user
+is created before its role, and the role gets its permissions last. So an interrupted run never looks like a lock-out.
+"""
 
 from __future__ import annotations
 
 import base64
 import os
+from dataclasses import dataclass, field
 
 from ansible.module_utils.basic import AnsibleModule
 
-from ..module_utils.machine import Etcdctl, Result, run_module
+from ..module_utils.machine import DIGEST, MARK, Etcdctl, Refusal, Result, own_settings, run_module
 
 DOCUMENTATION = """
 module: access
-short_description: Turn on authentication, and give the applications access
+short_description: Turn on authentication, and give applications and people their access
 description:
-  - Each application gets a user, and a role with exactly its prefixes. Other users and roles are left alone.
-  - If a role has permissions but has lost its user, somebody has locked that application out, and it stays so.
+  - Each entry gets a user with exactly its roles, and a role with exactly its prefixes. The user of a deleted entry is deleted.
+  - Users that were never in the inventory are left alone.
+  - If a role has lost its user, somebody has locked that entry out, and it stays so.
 options:
   enable: {type: bool, default: false, description: Turns on authentication.}
+  root_user: {type: str, default: root, description: The user in the members' certificates for the role C(root).}
   applications: {type: list, elements: dict, default: [], description: As in C(retcd_applications).}
 author: The retcd authors
 """
@@ -26,36 +33,93 @@ Command = list[str]
 PERMISSION_TYPES = ["read", "write", "readwrite"]
 
 
+@dataclass
+class Changes:
+    commands: list[Command] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    # These fail the run, but only after the commands: a mistake in one entry must not keep another's access open.
+    mistakes: list[str] = field(default_factory=list)
+
+
 def grant(module: AnsibleModule) -> Result:
-    etcdctl = Etcdctl()
-    if module.check_mode and not (etcdctl.is_root and etcdctl.serving()):
-        return {"changed": module.params["enable"] or bool(module.params["applications"])}
-    users = etcdctl.json("user", "list").get("users", [])
-    roles = etcdctl.json("role", "list").get("roles", [])
-    commands: list[Command] = []
+    etcdctl, entries = Etcdctl(), module.params["applications"]
+    if module.check_mode and not (DIGEST in own_settings() and etcdctl.serving()):
+        return {"changed": module.params["enable"] or bool(entries)}
+    users = {name: etcdctl.json("user", "get", "--", name).get("roles", []) for name in etcdctl.json("user", "list").get("users", [])}
+    roles = {name: etcdctl.json("role", "get", "--", name).get("perm", []) for name in etcdctl.json("role", "list").get("roles", [])}
+    changes = Changes()
     if not etcdctl.json("auth", "status").get("enabled"):
         if module.params["enable"]:
-            commands += [] if "root" in users else [["user", "add", "root", "--no-password"]]
-            commands.append(["auth", "enable"])
+            changes.commands += enable(module.params["root_user"], users)
         else:
             module.warn("Authentication is off, so each client certificate allows everything. To turn it on: etcdctl auth enable")
+    plan(changes, entries, users, roles)
 
-    for application in module.params["applications"]:
-        name = application["name"]
-        permissions = etcdctl.json("role", "get", name).get("perm", []) if name in roles else []
-        has_role = name in users and name in etcdctl.json("user", "get", name).get("roles", [])
-        if permissions and not has_role:
-            module.warn(f"{name} is locked out, and stays so. To let it back in, run `etcdctl role delete {name}`, and this playbook.")
-            continue
-        commands += [] if name in roles else [["role", "add", name]]
-        commands += [] if name in users else [["user", "add", name, "--no-password"]]
-        commands += [] if has_role else [["user", "grant-role", name, name]]
-        commands += change_permissions(application, permissions)
-
+    for warning in changes.warnings:
+        module.warn(warning)
     if not module.check_mode:
-        for command in commands:
+        for command in changes.commands:
             etcdctl(*command)
-    return {"changed": bool(commands), "diff": {"prepared": "\n".join(ascii(" ".join(command))[1:-1] for command in commands)}}
+    if changes.mistakes:
+        raise Refusal(" ".join(changes.mistakes))
+    lines = (ascii(" ".join(command))[1:-1] for command in changes.commands)
+    return {"changed": bool(changes.commands), "diff": {"prepared": "\n".join(lines)}}
+
+
+def enable(root_user: str, users: dict[str, list[str]]) -> list[Command]:
+    commands = [["user", "add", "--no-password", "--", name] for name in sorted({"root", root_user} - set(users))]
+    if root_user != "root":
+        commands.append(["user", "grant-role", "--", root_user, "root"])
+    return [*commands, ["auth", "enable"]]
+
+
+def plan(changes: Changes, entries: list[Result], users: dict[str, list[str]], roles: dict[str, list[Result]]) -> None:
+    """`users` has the roles of each user, and `roles` the permissions of each role."""
+    names = {entry["name"] for entry in entries}
+    needed = {role for entry in entries for role in entry["roles"]} | {role for held in users.values() if MARK not in held for role in held}
+    deleted = sorted(name for name, held in users.items() if MARK in held and name not in names)
+    unneeded = set(deleted) & set(roles) - needed
+    changes.commands += [["role", "delete", name] for name in sorted(unneeded)]
+    changes.commands += [["user", "delete", name] for name in deleted]
+    users = {name: [role for role in held if role not in unneeded] for name, held in users.items()}
+
+    if entries and MARK not in roles:
+        changes.commands.append(["role", "add", MARK])
+    present = {"root", *roles}
+    # An entry may have the role of a later one, so all own roles come first.
+    admitted = [entry for entry in entries if plan_entry(changes, entry, users.get(entry["name"]), roles.get(entry["name"]))]
+    present |= {entry["name"] for entry in admitted}
+    for entry in admitted:
+        name = entry["name"]
+        for role in sorted(set(entry["roles"]) - {name, *users.get(name, [])}):
+            if role in present:
+                changes.commands.append(["user", "grant-role", "--", name, role])
+            else:
+                changes.mistakes.append(f"{name} should have the role {role}, which is neither an entry nor a role of the cluster.")
+
+
+def plan_entry(changes: Changes, entry: Result, held: list[str] | None, permissions: list[Result] | None) -> bool:
+    """`held` is None without a user, and `permissions` without a role. Returns whether the entry may get further roles."""
+    name = entry["name"]
+    unlisted = sorted(set(held or []) - {name, MARK, *entry["roles"]})
+    if unlisted and MARK not in (held or []):
+        changes.mistakes.append(
+            f"{name} was left as it is, because somebody has given it the role {unlisted[0]} by hand. To keep that role, add it to the "
+            f"entry's roles. Otherwise run: etcdctl user revoke-role {name} {unlisted[0]}"
+        )
+        return False
+    changes.commands += [["user", "revoke-role", "--", name, role] for role in unlisted]
+    if permissions is not None and (held is None or (permissions and name not in held)):
+        remedy = f"To let it back in, run `etcdctl role delete {name}`, and this playbook."
+        changes.warnings.append(f"{name} is locked out, and stays so. {remedy}")
+        return False
+    if held is None:
+        changes.commands.append(["user", "add", name, "--no-password"])
+    if permissions is None:
+        changes.commands.append(["role", "add", name])
+    changes.commands += [["user", "grant-role", name, role] for role in (MARK, name) if role not in (held or [])]
+    changes.commands += change_permissions(entry, permissions or [])
+    return True
 
 
 def change_permissions(application: Result, permissions: list[Result]) -> list[Command]:
@@ -79,4 +143,9 @@ def change_permissions(application: Result, permissions: list[Result]) -> list[C
 
 
 if __name__ == "__main__":
-    run_module({"enable": {"type": "bool", "default": False}, "applications": {"type": "list", "elements": "dict", "default": []}}, grant)
+    ARGUMENTS = {
+        "enable": {"type": "bool", "default": False},
+        "root_user": {"type": "str", "default": "root"},
+        "applications": {"type": "list", "elements": "dict", "default": []},
+    }
+    run_module(ARGUMENTS, grant)

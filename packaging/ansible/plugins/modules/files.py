@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ansible.module_utils.basic import AnsibleModule
 
-from ..module_utils import machine
+from ..module_utils import foreign, machine
 from ..module_utils.machine import CONF, RUNTIME, Refusal, Result
 
 DOCUMENTATION = """
@@ -21,6 +21,8 @@ description:
 options:
   files: {type: dict, required: true, description: The content of each path in base64.}
   data_dirs: {type: list, elements: str, default: [], description: Directories to create for the member.}
+  adopted_dirs: {type: list, elements: str, default: [], description: The data of a foreign member. It is stopped first.}
+  is_shared: {type: bool, default: false, description: Another tool may write to the same directories. They keep their owners.}
   reload: {type: bool, default: false, description: Reloads the runtime file. The old files come back if the member refuses it.}
 author: The retcd authors
 """
@@ -28,24 +30,25 @@ author: The retcd authors
 
 def write_files(module: AnsibleModule) -> Result:
     new = {Path(path): base64.b64decode(content) for path, content in module.params["files"].items()}
-    old = {path: machine.read(path) for path in new if machine.read(path) != new[path]}
+    old = {path: machine.read(path) for path in new if machine.read(path) != new[path] or module.params["adopted_dirs"]}
     result = {"changed": bool(old), "diff": [describe(path, old[path], new[path]) for path in old]}
     if module.check_mode:
         return result
 
     # The end of the SSH connection must not come between the files and the reload.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    for directory in {machine.ETC, *(path.parent for path in old)}:
+    if module.params["adopted_dirs"]:
+        foreign.retire(module.params["adopted_dirs"])
+    for directory in sorted({machine.ETC, *(path.parent for path in old)}):
+        if module.params["is_shared"]:
+            directory.mkdir(exist_ok=True)
+            continue
         directory.mkdir(parents=True, exist_ok=True)
         shutil.chown(directory, "root", "etcd")
         directory.chmod(0o750)
     for name in module.params["data_dirs"]:
         Path(name).mkdir(0o700, parents=True, exist_ok=True)
         shutil.chown(name, "etcd", "etcd")
-        try:
-            machine.run("runuser", "-u", "etcd", "--", "test", "-w", name)
-        except Refusal:
-            raise Refusal(f"The user etcd cannot write to {name}. Let it enter the directories above that.") from None
     for path in old:
         machine.write(path, new[path])
     if module.params["reload"] and RUNTIME in old:
@@ -76,6 +79,8 @@ if __name__ == "__main__":
     ARGUMENTS = {
         "files": {"type": "dict", "required": True, "no_log": True},
         "data_dirs": {"type": "list", "elements": "str", "default": []},
+        "adopted_dirs": {"type": "list", "elements": "str", "default": []},
+        "is_shared": {"type": "bool", "default": False},
         "reload": {"type": "bool", "default": False},
     }
     machine.run_module(ARGUMENTS, write_files)

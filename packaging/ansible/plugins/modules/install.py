@@ -14,7 +14,7 @@ from pathlib import Path
 from ansible.module_utils.basic import AnsibleModule
 
 from ..module_utils import machine
-from ..module_utils.machine import Refusal, Result, run
+from ..module_utils.machine import GID, Refusal, Result, run
 
 DOCUMENTATION = """
 module: install
@@ -28,8 +28,6 @@ options:
 author: The retcd authors
 """
 
-# The members share a backup directory through the group etcd, so it has this ID on all of them.
-GID = 2379
 PROGRAMS = ["etcdutl", "etcdctl", "etcd"]
 # Automatic updates hold the lock of dpkg for minutes after a first boot.
 LOCK_SECONDS = 300

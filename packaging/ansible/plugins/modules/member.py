@@ -27,7 +27,9 @@ options:
     required: true
     choices: [enabled, disabled, bootstrapped, in_quorum, serving, spare, backed_up]
     description: See above.
+  name: {type: str, description: The name of this member for C(spare).}
   endpoints: {type: list, elements: str, default: [], description: The members that C(spare) asks.}
+  certificates: {type: dict, default: {}, description: The files with which C(spare) asks them.}
   replaces_pid: {type: int, default: 0, description: C(serving) restarts the member if it is this process.}
   timeout: {type: int, default: 600, description: The seconds to wait.}
 author: The retcd authors
@@ -47,7 +49,7 @@ def change(module: AnsibleModule) -> Result:
     timeout = module.params["timeout"]
     if state == "spare":
         try:
-            retry(SPARE_SECONDS, lambda: check_spare(module.params["endpoints"]))
+            retry(SPARE_SECONDS, lambda: check_spare(module.params["endpoints"], module.params["certificates"], module.params["name"]))
         except Refusal as refusal:
             # The real run would have started the members that are down.
             if not module.check_mode:
@@ -78,12 +80,11 @@ def change(module: AnsibleModule) -> Result:
     return {"changed": any(before.get(name) != after.get(name) for name in ["MainPID", "UnitFileState"])}
 
 
-def check_spare(endpoints: list[str]) -> None:
+def check_spare(endpoints: list[str], certificates: dict[str, str], name: str) -> None:
     """A member may stop if a majority of the voters serves without it: both others of three, or three of five."""
-    name = machine.own_settings().get("ETCD_NAME")
-    voters = [row for row in Etcdctl(endpoints).members() if not row.get("isLearner")]
+    voters = [row for row in Etcdctl(endpoints, certificates).members() if not row.get("isLearner")]
     others = [row for row in voters if row.get("name") != name]
-    serving = Etcdctl([url for row in others for url in row.get("clientURLs", [])]).serving()
+    serving = Etcdctl([url for row in others for url in row.get("clientURLs", [])], certificates).serving()
     down = [row.get("name") or row["peerURLs"][0] for row in others if serving.isdisjoint(row.get("clientURLs", []))]
     if len(others) - len(down) <= len(voters) // 2:
         remedy = f"First bring back or replace {', '.join(down)}" if down else "First grow the cluster to three members"
@@ -157,6 +158,8 @@ if __name__ == "__main__":
     ARGUMENTS = {
         "state": {"type": "str", "required": True, "choices": STATES},
         "endpoints": {"type": "list", "elements": "str", "default": []},
+        "name": {"type": "str"},
+        "certificates": {"type": "dict", "default": {}},
         "replaces_pid": {"type": "int", "default": 0},
         "timeout": {"type": "int", "default": 600},
     }

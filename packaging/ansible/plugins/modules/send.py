@@ -6,6 +6,6 @@ short_description: Send a member its certificates or settings, or check its back
 description:
   - The secrets never become variables or arguments of a task.
 options:
-  kind: {type: str, required: true, choices: [certificates, settings, store], description: What to send or check.}
+  kind: {type: str, required: true, choices: [certificates, peer_names, settings, store], description: What to send or check.}
 author: The retcd authors
 """

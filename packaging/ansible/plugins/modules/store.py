@@ -10,7 +10,8 @@ from pathlib import Path
 
 from ansible.module_utils.basic import AnsibleModule
 
-from ..module_utils.machine import PROBE_PREFIX, Refusal, Result, run, run_module, tool
+from ..module_utils.machine import Refusal, Result, run, run_module, tool
+from ..module_utils.paths import is_unused
 
 DOCUMENTATION = """
 module: store
@@ -56,12 +57,9 @@ def check(module: AnsibleModule) -> Result:
 
 
 def give_to_members(directory: Path) -> bool:
-    found = directory.stat()
+    if not is_unused(directory):
+        return False
     try:
-        if (found.st_uid, found.st_gid) != (0, 0) or any(
-            not path.name.startswith(("lost+found", PROBE_PREFIX)) for path in directory.iterdir()
-        ):
-            return False
         # The mode comes first, because other machines go on as soon as they see the owner.
         directory.chmod(0o2770)
         shutil.chown(directory, "etcd", "etcd")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from ..module_utils.machine import Refusal, read
-from . import elsewhere, outdated, ownership
-from .secrets import split_certificates
+from ..module_utils.machine import Refusal, read, split_certificates
+from . import adoption, elsewhere, outdated, ownership
+from .secrets import EXTERNAL_ID
 from .settings import DATA_DIR, Settings
 from .survey import Machine, Survey
 
@@ -57,6 +57,14 @@ def check_pki(survey: Survey, machine: Machine) -> None:
     pki = survey.secrets.pki
     if not machine.has_data:
         return
+    was_external = machine.info["record"].get("id") == EXTERNAL_ID
+    if machine.is_configured and was_external != survey.secrets.is_external:
+        raise Refusal(
+            f"{machine.host.host} was set up {'with' if was_external else 'without'} retcd_certificates. The playbooks cannot change "
+            "that in a cluster with data, because the members would refuse each other."
+        )
+    if survey.secrets.is_external:
+        return
     if not survey.secrets.state:
         raise Refusal(
             f"{machine.host.host} has data, but {pki} is missing, and new CAs would lock everybody out. Put the folder there, set "
@@ -72,7 +80,11 @@ def check_change(survey: Survey, machine: Machine, wanted: Settings) -> None:
     """Checks a machine that is about to get its package and settings."""
     ownership.check_start(machine)
     try:
+        if machine.is_foreign:
+            adoption.check(survey, machine, wanted)
         check_package(machine)
+        if errors := machine.info["path_errors"]:
+            raise Refusal(errors[0])
         if not machine.info["has_data_volume"] and not machine.is_running:
             raise Refusal("the volume of its data directory is in /etc/fstab, but is not mounted.")
         check_address(survey, machine)
@@ -88,7 +100,7 @@ def check_package(machine: Machine) -> None:
     if package.suffix not in machine.info["package_formats"]:
         raise Refusal(f"this machine cannot install {package.name}. The tar.gz works on any distribution.")
     binary = "/usr/local/bin/etcd" if package.suffix == ".gz" else "/usr/bin/etcd"
-    if machine.info["binary"] not in ("", binary):
+    if machine.info["binary"] not in ("", binary) and not machine.is_foreign:
         raise Refusal(f"its service runs {machine.info['binary']}, which {package.name} does not replace. See `systemctl cat etcd` there.")
 
 
@@ -105,11 +117,13 @@ def check_address(survey: Survey, machine: Machine) -> None:
                     f"{one.host.host} cannot resolve {peer.host.address}. Set retcd_address of {peer.host.host} to its IP address."
                 )
     listed = {other.host.name for other in survey.targets}
-    for name, urls in survey.secrets.members().items():
+    for name, urls in survey.known_members().items():
         if name not in listed and host.peer_url in urls:
             raise Refusal(f"{host.address} belongs to the member {name}. Keep that name, or first {how_to_remove([name])}.")
     row = survey.row(host)
-    old = machine.flags().get("initial-advertise-peer-urls") if machine.is_running else ",".join(row.get("peer_urls", []))
+    old = ",".join(row.get("peer_urls", []))
+    if machine.is_running and machine.is_configured:
+        old = machine.flags().get("initial-advertise-peer-urls", "")
     if old != host.peer_url and (machine.is_running or row.get("is_serving")):
         raise Refusal(f"{host.name} runs at {old}, not at {host.address}. Correct retcd_address, or stop the member to move it.")
 

@@ -15,11 +15,11 @@ from typing import Any
 import yaml
 from ansible.module_utils.common.arg_spec import ArgumentSpecValidator
 
-from ..module_utils.machine import Refusal, Result, as_sentences
+from ..module_utils.machine import MARK, Refusal, Result, as_sentences
 
 SPEC = yaml.safe_load((Path(__file__).parents[2] / "roles/retcd/meta/argument_specs.yml").read_text())["argument_specs"]["main"]["options"]
 # These describe the cluster, so all hosts must agree on them.
-SHARED = "backup_url applications extra_hosts renew_days secrets_dir etcdutl bootstrap accept_pki remove ca_step".split()
+SHARED = "backup_url applications extra_hosts renew_days secrets_dir etcdutl bootstrap adopt accept_pki remove ca_step".split()
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@:-]{0,56}")
 
 
@@ -43,6 +43,15 @@ class Host:
     @property
     def peer_url(self) -> str:
         return self.url(2380)
+
+    @property
+    def client_url(self) -> str:
+        return min(advertised_urls(self), default=self.url(2379))
+
+    @property
+    def has_own_peer_names(self) -> bool:
+        """Whether its settings say which certificates may use the peer port."""
+        return "peer-cert-allowed-cn" in self.settings or "peer-cert-allowed-hostname" in self.settings
 
     @property
     def has_ip_address(self) -> bool:
@@ -71,6 +80,8 @@ def load(variables: Mapping[str, Mapping[str, Any]]) -> list[Host]:
         for option in SHARED:
             if one.options[option] != hosts[0].options[option]:
                 raise Refusal(f"retcd_{option} differs between {hosts[0].host} and {one.host}. Set it for the whole group.")
+        if bool(one.options["certificates"]) != bool(hosts[0].options["certificates"]):
+            raise Refusal(f"Only one of {hosts[0].host} and {one.host} has retcd_certificates. Set it for the whole group.")
     check_applications(hosts)
     return hosts
 
@@ -117,6 +128,9 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
         raise Refusal("retcd_backup_url must be an absolute path, or s3://BUCKET/PREFIX.")
     if bool(options["s3_access_key"]) != bool(options["s3_secret_key"]):
         raise Refusal("retcd_s3_access_key and retcd_s3_secret_key need each other.")
+    options["certificates"] = checked_certificates(options["certificates"] or {})
+    if options["adopt"] and not options["certificates"]:
+        raise Refusal("retcd_adopt needs the members' present certificates in retcd_certificates: docs/start/adopt-cluster.md.")
     options["environment"] = {key: as_text(key, value) for key, value in options["environment"].items()}
     for key in options["environment"]:
         if key.startswith("ETCD_") or not key.isidentifier():
@@ -130,6 +144,17 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
     dashed = [str(key) for key in variables if re.fullmatch(r"[a-z0-9]+(-[a-z0-9]+)+", str(key))]
     empty = [key for key, value in given.items() if value is None and SPEC[key]["type"] in ("dict", "list")]
     return Host(host, name, address, package, settings, options, dashed, empty)
+
+
+def checked_certificates(given: Mapping[str, str | None]) -> dict[str, str]:
+    """Returns the paths, with the defaults for the peer port."""
+    paths = {name: as_text(name, path) for name, path in given.items() if path is not None}
+    for name, path in paths.items():
+        if not path.startswith("/"):
+            raise Refusal(f"retcd_certificates: {name} must be an absolute path on the member's machine.")
+    if ("peer_cert" in paths) != ("peer_key" in paths):
+        raise Refusal("retcd_certificates: peer_cert and peer_key need each other.")
+    return {f"peer_{name}": paths[name] for name in ["ca", "cert", "key"] if paths} | paths
 
 
 def default_secrets_dir(directory: Path) -> Path:
@@ -168,14 +193,20 @@ def checked_address(text: str) -> str:
 
 
 def check_applications(hosts: list[Host]) -> None:
-    taken = {"root", *(host.name for host in hosts)}
+    taken = {"root", MARK, *(host.name for host in hosts)}
     for application in hosts[0].options["applications"]:
         name = application["name"]
         if not NAME.fullmatch(name) or name in taken:
             raise Refusal(f"retcd_applications: the name {name!r} is invalid, or in use by root, a member or another application.")
         taken.add(name)
-        for kind in ["read", "readwrite"]:
+        for kind in ["read", "readwrite", "roles"]:
             application[kind] = application[kind] or []
-        prefixes = application["read"] + application["readwrite"]
-        if not prefixes or not all(prefixes):
-            raise Refusal(f"retcd_applications: {name} needs prefixes under read or readwrite, and none may be empty.")
+            # Ansible splits `/a/, /b/` at the comma, and keeps the space.
+            if spaced := [item for item in application[kind] if item != item.strip()]:
+                raise Refusal(
+                    f"retcd_applications: {name} has {spaced[0]!r} under {kind}, with a space at one end. Write a list in brackets: "
+                    f"{kind}: [{', '.join(item.strip() for item in application[kind])}]"
+                )
+        rights = application["read"] + application["readwrite"] + application["roles"]
+        if not rights or not all(rights):
+            raise Refusal(f"retcd_applications: {name} needs prefixes under read or readwrite, or roles, and none may be empty.")

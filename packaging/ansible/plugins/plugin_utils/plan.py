@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from uuid import uuid4
 
 from ..module_utils.machine import CREDENTIALS, NO_QUORUM, Refusal, Result, hide_secrets
-from . import guards
+from . import external, guards, outdated
 from .secrets import Command
 from .settings import Settings, needing_restart
 from .survey import Machine, Survey
@@ -19,6 +19,7 @@ CA_STEPS = ["trust", "sign", "finish"]
 
 @dataclass
 class HostPlan:
+    name: str
     is_reachable: bool
     is_missed: bool
     become: bool
@@ -32,6 +33,7 @@ class HostPlan:
     package: str
     backup_url: str
     timeout: int
+    certificates: dict[str, str]
     needs_package: bool = False
     needs_restart: bool = False
     has_new_store: bool = False
@@ -54,6 +56,7 @@ class Plan:
     # The hosts in the order of their turns.
     order: list[str]
     applications: list[Result]
+    root_user: str
     # What etcdutl does on the control machine.
     commands: list[Command] = field(default_factory=list)
     # This run creates the cluster; this run or an interrupted one does.
@@ -75,7 +78,11 @@ def make(survey: Survey, goal: str) -> Plan:
     for option, playbook in [("remove", "remove_member"), ("ca_step", "rotate_ca")]:
         if bool(survey.options[option]) != (goal == playbook):
             raise Refusal(f"The playbook retcd.cluster.{playbook} needs -e retcd_{option}=…, and no other playbook takes it.")
+    if survey.options["adopt"] and goal != "apply":
+        raise Refusal("Only the playbook retcd.cluster.apply takes retcd_adopt.")
     guards.check_cluster(survey)
+    if goal != "remove_member":
+        external.check(survey, survey.targets)
     hosts = {machine.host.host: describe(survey, machine) for machine in survey.machines}
     order = sorted(survey.targets, key=lambda machine: turn(survey, machine))
     plan = Plan(
@@ -84,6 +91,7 @@ def make(survey: Survey, goal: str) -> Plan:
         endpoints=[url for row in survey.members if row["is_serving"] for url in row["client_urls"]],
         order=[machine.host.host for machine in order],
         applications=survey.options["applications"],
+        root_user=survey.root_user(),
     )
     if goal == "remove_member":
         plan_removal(survey, plan)
@@ -111,6 +119,7 @@ def turn(survey: Survey, machine: Machine) -> tuple[bool, ...]:
 def describe(survey: Survey, machine: Machine) -> HostPlan:
     host = machine.host
     return HostPlan(
+        name=host.name,
         is_reachable=bool(machine.info),
         is_missed=not machine.info,
         become=not machine.is_root,
@@ -124,6 +133,7 @@ def describe(survey: Survey, machine: Machine) -> HostPlan:
         package=str(host.package),
         backup_url=host.options["backup_url"],
         timeout=host.options["timeout"],
+        certificates=host.options["certificates"],
     )
 
 
@@ -139,17 +149,21 @@ def plan_cluster(survey: Survey, plan: Plan, may_start: bool) -> None:
     """
     secrets = survey.secrets
     has_data = any(machine.has_data for machine in survey.reached)
-    plan.is_setup = not secrets.state or secrets.setup_marker.exists() or (survey.options["bootstrap"] and not has_data)
+    is_adoption = any(machine.is_foreign for machine in survey.reached)
+    is_first_run = not has_data and not secrets.has_past()
+    plan.is_setup = not is_adoption and (is_first_run or secrets.setup_marker.exists() or (survey.options["bootstrap"] and not has_data))
     plan.is_new = may_start and plan.is_setup and not has_data
-    if (plan.is_new or not secrets.state) and (len(survey.targets) < len(survey.machines) or len(survey.machines) < 3):
+    if (plan.is_new or is_first_run) and (len(survey.targets) < len(survey.machines) or len(survey.machines) < 3):
         raise Refusal("A new cluster needs at least three hosts. SSH must reach all of them, and --limit must leave none out.")
     plan.needs_backup = plan.is_setup
 
     has_key = secrets.key.exists() or survey.in_use("backup-recipient") or "backup-recipient" in survey.targets[0].host.settings
-    if not has_key and not plan.is_setup:
+    if not has_key and not plan.is_setup and not is_adoption:
         raise Refusal(f"{secrets.key} is missing. Put it there, or create a key for later backups: etcdutl snapshot keygen {secrets.key}")
     plan.commands = [] if has_key else [["snapshot", "keygen", str(secrets.key)]]
     plan.commands += secrets.updates([machine.host for machine in survey.targets])
+    deleted = set(outdated.clients(survey)) - {entry["name"] for entry in plan.applications}
+    plan.commands += [secrets.command("revoke", name) for name in sorted(deleted)]
 
     for machine in survey.targets:
         wanted = survey.settings(machine.host)
@@ -159,11 +173,11 @@ def plan_cluster(survey: Survey, plan: Plan, may_start: bool) -> None:
     plan.obstacle = "" if plan.is_new else find_obstacle(survey, plan)
 
     names = {machine.host.name for machine in survey.machines}
-    for name in sorted({*secrets.members(), *(row["name"] for row in survey.members)} - names - {""}):
+    for name in sorted({*survey.known_members(), *(row["name"] for row in survey.members)} - names - {""}):
         plan.warnings.append(f"The member {name} is not in the inventory. Only the playbook retcd.cluster.remove_member removes it.")
     users = {user for machine in survey.reached for user in machine.info.get("users", [])}
     for name in (application["name"] for application in plan.applications):
-        if name in users and name not in secrets.state.get("holders", {}):
+        if name in users and secrets.state and name not in secrets.state["holders"]:
             plan.warnings.append(f"The user {name} exists, but {secrets.pki} lacks it. If that is an old copy, it cannot revoke that key.")
     if secrets.has_expiring_ca():
         plan.warnings.append("The CAs expire soon. Replace them with the playbook retcd.cluster.rotate_ca.")
@@ -186,6 +200,8 @@ def plan_member(survey: Survey, plan: Plan, machine: Machine, wanted: Settings) 
     if own.has_new_store and (plan.is_new or machine.has_data) and not own.backup_url.startswith("s3://"):
         if lacking := [other.host.host for other in survey.reached if not other.info["has_store"]]:
             raise Refusal(f"{lacking[0]} has no directory {own.backup_url} that it shares with the others. Mount it there.")
+        if not info["is_store_writable"]:
+            raise Refusal(f"{machine.host.host}: the user etcd cannot write to {own.backup_url}. See docs/tasks/backup-permissions.md.")
         plan.probe = uuid4().hex
     plan.needs_backup |= machine.has_data and (own.has_new_store or "backup-recipient" in changed)
 
@@ -252,6 +268,8 @@ def plan_removal(survey: Survey, plan: Plan) -> None:
 def plan_rotation(survey: Survey, plan: Plan) -> None:
     """A member that has missed a step would be cut off by the next. Repeating a step only sends its files again."""
     secrets = survey.secrets
+    if secrets.is_external:
+        raise Refusal(f"With retcd_certificates, your own tool replaces the CAs. See {external.PAGE}.")
     step = survey.options["ca_step"]
     last = secrets.state.get("step", "finish")
     names = {*secrets.members(), *(row["name"] for row in survey.members if row["name"])}

@@ -35,6 +35,8 @@ def check_hosts(hosts: list[Host], secrets: Secrets) -> list[str]:
 def find_unused(host: Host) -> Iterator[str]:
     for name in host.empty:
         yield f"{name} has no value. If the lines below it belong to it, indent them further."
+    if host.options["certificates"] and host.options["extra_hosts"]:
+        yield "retcd_extra_hosts has no effect with retcd_certificates. Ask your own tool for those names."
     if not host.options["backup_url"].startswith("s3://"):
         names = [flag for flag in host.settings if flag.startswith("backup-s3-")]
         for name in names + (["retcd_s3_access_key"] if host.options["s3_access_key"] else []):

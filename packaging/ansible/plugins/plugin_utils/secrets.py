@@ -1,10 +1,12 @@
-"""The folder `pki` and the file `backup.key` on the control machine. Only etcdutl changes keys and certificates."""
+"""The folder `pki` and the file `backup.key` on the control machine. Only etcdutl changes keys and certificates.
+
+With retcd_certificates, the certificates are *external*. There is no `pki` then, so it has no holders and needs no commands.
+"""
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import subprocess
 from datetime import datetime, timedelta, timezone
@@ -14,6 +16,8 @@ from ..module_utils.machine import PKI, Refusal, Result, as_sentences, read
 from .inventory import Host
 
 Command = list[str]
+# Stands for the ID of a `pki` if the certificates are external.
+EXTERNAL_ID = "external"
 
 
 class Secrets:
@@ -25,7 +29,8 @@ class Secrets:
         # It exists from before the CAs until the first backup. Without it, `pki` belongs to a cluster that has had data.
         self.setup_marker = directory / "retcd-setup-unfinished"
         self._inventory_record = directory / ".retcd-inventory"
-        content = read(self.pki / "ca/state.json")
+        self.is_external = bool(options["certificates"])
+        content = b"" if self.is_external else read(self.pki / "ca/state.json")
         try:
             self.state: Result = json.loads(content)
         except ValueError:
@@ -34,6 +39,11 @@ class Secrets:
             # This fails with the cause: the file is damaged, or encrypted.
             self.etcdutl(*self.command("list"))
         self._holders: dict[str, Result] = self.state.get("holders", {})
+        self.id: str = EXTERNAL_ID if self.is_external else self.state.get("id", "")
+
+    def has_past(self) -> bool:
+        """Whether an earlier run has used these secrets. Empty machines may then be what is left of a cluster."""
+        return bool(self._options["history"].exists() if self.is_external else self.state)
 
     def etcdutl(self, *arguments: str) -> str:
         return self._run(*arguments).stdout
@@ -78,20 +88,24 @@ class Secrets:
     def is_revoked(self, name: str) -> bool:
         return bool(self._holders.get(name, {}).get("is_revoked"))
 
+    def is_client(self, name: str) -> bool:
+        """Whether it has a valid certificate, and is no member."""
+        return name in self._holders and not self.is_revoked(name) and name not in self.members()
+
     def public_keys(self) -> list[str]:
         """The newest is last."""
         return self.etcdutl("snapshot", "keygen", "--show", str(self.key)).split() if self.key.exists() else []
 
     def member_files(self, name: str) -> dict[str, bytes]:
         """Returns what a member needs of its folder, by the paths on its machine."""
-        paths = sorted((self.pki / "members" / name).glob("*"))
+        paths = [] if self.is_external else sorted((self.pki / "members" / name).glob("*"))
         return {str(PKI / path.name): read(path) for path in paths if path.suffix in (".pem", ".crl") or path.name == "etcdctl.env"}
 
     def contents(self) -> list[str]:
         """Describes its keys, revocations and names. No command of etcdutl takes any of these away."""
-        revoked = self.state["revoked"]
+        revoked = self.state.get("revoked", {})
         keys = {*revoked, *(serial for row in self._holders.values() for serial in row["serials"])}
-        kinds = {"the key": keys, "the revocation of": revoked, "the name": self.state["hosts"]}
+        kinds = {"the key": keys, "the revocation of": revoked, "the name": self.state.get("hosts", [])}
         return sorted(f"{kind} {item}" for kind, items in kinds.items() for item in items)
 
     def command(self, name: str, *arguments: str) -> Command:
@@ -99,6 +113,8 @@ class Secrets:
 
     def updates(self, hosts: list[Host]) -> list[Command]:
         """Returns the commands that give these hosts and the applications valid certificates."""
+        if self.is_external:
+            return []
         members = self.members()
         commands = []
         if not self.state:
@@ -128,10 +144,6 @@ class Secrets:
 
     def _expiring(self) -> list[str]:
         return sorted({file.split("/")[1] for file in self._soon_invalid() if not file.startswith("ca/")})
-
-
-def split_certificates(pem: str) -> list[str]:
-    return re.findall(r"(?s)-----BEGIN.*?-----END CERTIFICATE-----", pem)
 
 
 def entries(hosts: list[Host]) -> str:

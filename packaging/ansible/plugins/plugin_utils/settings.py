@@ -8,7 +8,7 @@ import re
 import shlex
 from dataclasses import dataclass
 
-from ..module_utils.machine import CONF, CREDENTIALS, DIGEST, PKI, RUNTIME, Refusal, Result
+from ..module_utils.machine import CONF, CREDENTIALS, DIGEST, PKI, RUNTIME, TLS_FLAGS, Refusal, Result, variable
 from .inventory import Host
 from .secrets import Secrets
 
@@ -25,26 +25,30 @@ DEFAULTS = {
     "auto-disalarm": "true",
     "scrub-interval": "24h",
 }
+# The files of `etcdutl pki`. They are used without retcd_certificates.
+PKI_FILES = {
+    "ca": f"{PKI}/client-ca.pem",
+    "cert": f"{PKI}/server.pem",
+    "key": f"{PKI}/server-key.pem",
+    "crl": f"{PKI}/client.crl",
+    "peer_ca": f"{PKI}/peer-ca.pem",
+    "peer_cert": f"{PKI}/peer.pem",
+    "peer_key": f"{PKI}/peer-key.pem",
+    "peer_crl": f"{PKI}/peer.crl",
+    "root_cert": f"{PKI}/root.pem",
+    "root_key": f"{PKI}/root-key.pem",
+}
 # The playbooks rely on these values.
 FIXED = {
-    "cert-file": f"{PKI}/server.pem",
-    "key-file": f"{PKI}/server-key.pem",
-    "trusted-ca-file": f"{PKI}/client-ca.pem",
-    "client-crl-file": f"{PKI}/client.crl",
     "client-cert-auth": "true",
-    "peer-cert-file": f"{PKI}/peer.pem",
-    "peer-key-file": f"{PKI}/peer-key.pem",
-    "peer-trusted-ca-file": f"{PKI}/peer-ca.pem",
-    "peer-crl-file": f"{PKI}/peer.crl",
     "peer-client-cert-auth": "true",
     "initial-cluster-state": "existing",
     "auto-join": "true",
     "auto-join-bootstrap": "false",
-    "auto-join-cert-file": f"{PKI}/root.pem",
-    "auto-join-key-file": f"{PKI}/root-key.pem",
 }
+PEER_NAMES = "peer-cert-allowed-cn"
 FROM_VARIABLES = {"name": "retcd_name", "initial-advertise-peer-urls": "retcd_address", "backup-url": "retcd_backup_url"}
-RESERVED = {*FIXED, "initial-cluster", "initial-cluster-token", "runtime-config-file", "config-file", "force-new-cluster"}
+RESERVED = {*FIXED, *TLS_FLAGS.values(), *"initial-cluster initial-cluster-token runtime-config-file config-file force-new-cluster".split()}
 # Only a start without data reads these, so a running member needs no restart for them.
 ONLY_FOR_JOINING = {"ETCD_INITIAL_CLUSTER", "ETCD_INITIAL_CLUSTER_VERSION", DIGEST}
 
@@ -73,10 +77,6 @@ def needing_restart(variables: dict[str, str]) -> dict[str, str]:
     return {name: value for name, value in variables.items() if name not in ONLY_FOR_JOINING}
 
 
-def variable(flag: str) -> str:
-    return "ETCD_" + flag.upper().replace("-", "_")
-
-
 def flag_of(name: str) -> str:
     return name.lower().replace("_", "-").lstrip("-").removeprefix("etcd-")
 
@@ -90,7 +90,7 @@ def is_flag(name: str, secrets: Secrets) -> bool:
 
 
 def build(host: Host, secrets: Secrets, cluster: dict[str, str]) -> Settings:
-    """`cluster` has the flags that come from the state of the cluster: its members, its token and its backup key."""
+    """`cluster` has the flags that come from the state of the cluster: its members and their names, its token and its backup key."""
     for flag in host.settings:
         if flag != flag_of(flag) or not re.fullmatch(r"[a-z0-9-]+", flag):
             raise Refusal(f"{host.host}: write the setting {flag} as a flag without the leading dashes, such as {flag_of(flag)}.")
@@ -107,7 +107,8 @@ def build(host: Host, secrets: Secrets, cluster: dict[str, str]) -> Settings:
         "initial-advertise-peer-urls": host.peer_url,
         "backup-url": host.options["backup_url"],
     }
-    flags = DEFAULTS | own | cluster | host.settings | FIXED
+    files = {TLS_FLAGS[name]: path for name, path in (host.options["certificates"] or PKI_FILES).items()}
+    flags = DEFAULTS | own | cluster | host.settings | FIXED | files
     if flags.get("auto-compaction-mode") == "revision" and not flags["auto-compaction-retention"].isdigit():
         raise Refusal(
             f"{host.host}: with auto-compaction-mode revision, set auto-compaction-retention to a number of revisions, such as 10000. "
@@ -120,6 +121,9 @@ def build(host: Host, secrets: Secrets, cluster: dict[str, str]) -> Settings:
     except json.JSONDecodeError:
         raise Refusal("The etcdutl on this machine is too old, or is etcd's. Install this collection's release of retcd here.") from None
 
+    # A reload can neither add nor remove that list, so one from the inventory changes with a restart.
+    if PEER_NAMES in host.settings:
+        checked["reloadable"].pop(PEER_NAMES, None)
     variables = {variable(flag): value for flag, value in flags.items() if flag not in checked["reloadable"]}
     variables |= {"ETCD_RUNTIME_CONFIG_FILE": str(RUNTIME), **host.options["environment"]}
     credentials = ""

@@ -10,13 +10,13 @@ from typing import Any
 
 import yaml
 
-from ..module_utils.machine import Result
-from . import inventory, settings
+from ..module_utils.machine import DIGEST, Result
+from . import inventory, pem, settings
 from .inventory import Host
 from .secrets import Secrets
 
 # The options that end up in the cluster, besides a host's name, address, package and settings.
-APPLIED = "backup_url environment s3_access_key s3_secret_key applications extra_hosts".split()
+APPLIED = "backup_url environment s3_access_key s3_secret_key applications extra_hosts certificates".split()
 
 
 @dataclass(frozen=True)
@@ -39,10 +39,18 @@ class Machine:
 
     @property
     def is_configured(self) -> bool:
-        return "ETCD_NAME" in self.info.get("settings", {})
+        """Whether the playbooks have written its settings."""
+        return DIGEST in self.info.get("settings", {})
+
+    @property
+    def is_foreign(self) -> bool:
+        """Whether this run is to adopt its member."""
+        return "foreign" in self.info
 
     def flags(self) -> dict[str, str]:
-        """Returns the flags in its files."""
+        """Returns the flags in its files, or those that a foreign member has reported."""
+        if self.is_foreign:
+            return dict(self.info["foreign"]["flags"])
         variables = self.info.get("defaults", {}) | self.info.get("settings", {})
         flags = {settings.flag_of(name): value for name, value in variables.items() if name.startswith("ETCD_")}
         try:
@@ -85,15 +93,36 @@ class Survey:
         named = [row for row in self.members if row["name"] == host.name]
         return next(iter(named + [row for row in self.members if not row["name"] and host.peer_url in row["peer_urls"]]), {})
 
+    def known_members(self) -> dict[str, list[str]]:
+        """Returns the members' peer URLs: from `pki`, or else from the cluster, or without a quorum from the members' settings."""
+        if not self.secrets.is_external:
+            return self.secrets.members()
+        listed = (entry.partition("=") for entry in self.in_use("initial-cluster").split(",") if entry)
+        return {row["name"]: row["peer_urls"] for row in self.members if row["name"]} or {name: [url] for name, _, url in listed}
+
+    def root_user(self) -> str:
+        """Returns the user as which the playbooks and auto-join work."""
+        chains = (machine.info["tls"].get("root_cert", "") for machine in self.targets)
+        return next(filter(None, map(pem.common_name, chains)), "root")
+
+    def peer_names(self) -> str:
+        """Returns the common names of the members' external certificates. None is dropped while a member's name is unknown."""
+        reported = [files.get("peer_cert", "") for machine in self.reached for files in (machine.info["tls"], machine.info["tls_in_use"])]
+        names = set(map(pem.common_name, reported))
+        named = {machine.host.name for machine in self.reached if pem.common_name(machine.info["tls"]["peer_cert"])}
+        if not named.issuperset([*self.known_members(), *(machine.host.name for machine in self.machines)]):
+            names.update(*(machine.flags().get(settings.PEER_NAMES, "").split(",") for machine in self.reached))
+        return ",".join(sorted(names - {""}))
+
     def name_of(self, row: Result) -> str:
         """Returns the name of the cluster's entry. Before the member's first start, only its certificates have one."""
-        names = [name for name, urls in self.secrets.members().items() if urls == row["peer_urls"]]
+        names = [name for name, urls in self.known_members().items() if urls == row["peer_urls"]]
         return str(row["name"] or next(iter(names), row["id"]))
 
     def last_record(self) -> Result:
         """Returns the newest record of a run with this pki, if any. A machine that was off, or is from an image, has an older one."""
         records = [machine.info["record"] for machine in self.reached]
-        return max((one for one in records if one and one["id"] == self.secrets.state.get("id")), key=lambda one: one["run"], default={})
+        return max((one for one in records if one and one["id"] == self.secrets.id), key=lambda one: one["run"], default={})
 
     def inventory_checksum(self) -> str:
         """It is the same in each clone."""
@@ -107,12 +136,16 @@ class Survey:
         return next(filter(None, values), "")
 
     def settings(self, host: Host) -> settings.Settings:
-        members = self.secrets.members() | {machine.host.name: [machine.host.peer_url] for machine in self.targets}
+        members = self.known_members() | {machine.host.name: [machine.host.peer_url] for machine in self.targets}
+        # The private key may be kept offline.
+        recipient = "".join(self.secrets.public_keys()[-1:]) or self.in_use("backup-recipient")
         cluster = {
             "initial-cluster": ",".join(f"{name}={url}" for name, urls in sorted(members.items()) for url in urls),
-            "initial-cluster-token": self.in_use("initial-cluster-token") or f"etcd-{self.secrets.state.get('id', 'new')}",
+            "initial-cluster-token": self.in_use("initial-cluster-token") or f"etcd-{self.secrets.state.get('id', recipient[-8:])}",
         }
-        # The private key may be kept offline.
-        if recipient := "".join(self.secrets.public_keys()[-1:]) or self.in_use("backup-recipient"):
+        if recipient:
             cluster["backup-recipient"] = recipient
+        # A company's CA also signs the certificates of clients and of other services, which must not act as members.
+        if self.secrets.is_external and not host.has_own_peer_names:
+            cluster[settings.PEER_NAMES] = self.peer_names()
         return settings.build(host, self.secrets, cluster)

@@ -41,12 +41,12 @@ argument_specs:
         type: list
         elements: dict
         default: []
-        description: Each gets a certificate, a user and a role of its name.
+        description: Applications and people. Each gets a certificate, a user and a role of its name.
         options:
           name:
             type: str
             required: true
-            description: The application's name.
+            description: The name of the application or the person.
           read:
             type: list
             elements: str
@@ -57,6 +57,25 @@ argument_specs:
             elements: str
             default: []
             description: The prefixes that it may also write.
+          roles:
+            type: list
+            elements: str
+            default: []
+            description: Further roles, such as C(root) or the name of another entry.
+      retcd_certificates:
+        type: dict
+        description: The paths of certificates that another tool writes on the machine. The playbooks then create no CA.
+        options:
+          ca: { type: str, required: true, description: The CAs of the clients and of C(cert). }
+          cert: { type: str, required: true, description: The member's certificate for clients. }
+          key: { type: str, required: true, description: Its key. }
+          crl: { type: str, description: A revocation list for clients. }
+          peer_ca: { type: str, description: The CAs of C(peer_cert). The default is C(ca). }
+          peer_cert: { type: str, description: The member's certificate for other members. The default is C(cert). }
+          peer_key: { type: str, description: Its key. The default is C(key). }
+          peer_crl: { type: str, description: A revocation list for members. }
+          root_cert: { type: str, required: true, description: The client certificate of a user with the role C(root). }
+          root_key: { type: str, required: true, description: Its key. }
       retcd_extra_hosts:
         type: list
         elements: str
@@ -84,6 +103,10 @@ argument_specs:
         type: bool
         default: false
         description: Allows an empty cluster although C(pki) is from an earlier one. Pass it once, with C(-e).
+      retcd_adopt:
+        type: bool
+        default: false
+        description: Lets C(apply) take over running members of retcd that were set up in another way. Pass it once, with C(-e).
       retcd_accept_pki:
         type: bool
         default: false

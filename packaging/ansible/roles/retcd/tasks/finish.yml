@@ -6,6 +6,7 @@
     - name: Turn on authentication, and give the applications access
       retcd.cluster.access:
         enable: "{{ __retcd_plan.is_setup }}"
+        root_user: "{{ __retcd_plan.root_user }}"
         applications: "{{ __retcd_plan.applications }}"
 
     - name: Take a backup, and read it back

@@ -19,7 +19,12 @@
     - name: Inspect the machines
       retcd.cluster.member_info:
         address: "{{ item.item.address }}"
+        client_url: "{{ item.item.client_url }}"
         data_dir: "{{ item.item.data_dir }}"
+        wal_dir: "{{ item.item.wal_dir }}"
+        outputs: "{{ item.item.outputs }}"
+        certificates: "{{ item.item.certificates }}"
+        adopt: "{{ item.item.adopt }}"
         backup_url: "{{ item.item.backup_url }}"
         peers: "{{ __retcd_inventory.hosts | map(attribute='address') | list }}"
       loop: "{{ __retcd_logins.results | selectattr('is_reached') }}"

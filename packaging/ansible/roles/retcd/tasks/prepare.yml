@@ -10,6 +10,12 @@
 - name: Update the members' certificates
   ansible.builtin.import_tasks: certificates.yml
 
+- name: Admit the new members' names to the peer port
+  retcd.cluster.send:
+    kind: peer_names
+  when: __retcd_host.is_running and __retcd_host.is_configured
+  become: "{{ __retcd_host.become }}"
+
 - name: Prepare the machines that run no member
   when: __retcd_host.is_reachable and not __retcd_host.is_running
   become: "{{ __retcd_host.become }}"

@@ -3,6 +3,8 @@
 - name: Check that the cluster can spare this member
   retcd.cluster.member:
     state: spare
+    name: "{{ __retcd_host.name }}"
+    certificates: "{{ __retcd_host.certificates }}"
     endpoints: "{{ __retcd_plan.endpoints }}"
   when: inventory_hostname == __retcd_removal.host and __retcd_host.is_running and __retcd_removal.id != ''
   become: "{{ __retcd_host.become }}"

@@ -6,6 +6,8 @@
     - name: Check that the cluster can spare this member
       retcd.cluster.member:
         state: spare
+        name: "{{ __retcd_host.name }}"
+        certificates: "{{ __retcd_host.certificates }}"
         endpoints: "{{ __retcd_plan.endpoints }}"
 
     - name: Restart it, and wait until it serves

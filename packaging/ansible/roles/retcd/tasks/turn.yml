@@ -16,8 +16,15 @@
     - name: Check that the cluster can spare this member
       retcd.cluster.member:
         state: spare
+        name: "{{ __retcd_host.name }}"
+        certificates: "{{ __retcd_host.certificates }}"
         endpoints: "{{ __retcd_plan.endpoints }}"
       when: __retcd_host.needs_restart
+
+    - name: Send the first files to a member that is adopted
+      retcd.cluster.send:
+        kind: certificates
+      when: not __retcd_host.is_configured
 
     - name: Send the settings, and reload them if that is enough
       retcd.cluster.send:

@@ -1,0 +1,85 @@
+"""The users and roles that a run leaves in a real member."""
+
+import os
+import socket
+import subprocess
+from unittest import mock
+
+from ansible_collections.retcd.cluster.plugins.module_utils import machine
+from ansible_collections.retcd.cluster.plugins.modules import access
+
+from .cluster import Case
+
+
+class Interrupted(Exception):
+    pass
+
+
+class Access(Case):
+    def setUp(self):
+        super().setUp()
+        with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+            self.url, peer_url = (f"http://127.0.0.1:{port.getsockname()[1]}" for port in (one, other))
+        flags = [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}", f"--listen-peer-urls={peer_url}"]
+        member = self.enterContext(subprocess.Popen(["etcd", "--unsafe-no-fsync", *flags], cwd=self.directory, stderr=subprocess.DEVNULL))
+        self.addCleanup(member.kill)
+        self.changes_left = -1
+        self.enterContext(mock.patch.object(machine.Etcdctl, "__init__", return_value=None))
+        self.enterContext(mock.patch.object(machine.Etcdctl, "__call__", lambda _, *words: self.etcdctl(*words)))
+
+    def etcdctl(self, *words):
+        if not words[0].startswith("-"):
+            if self.changes_left == 0:
+                raise Interrupted
+            self.changes_left -= 1
+        return machine.run("etcdctl", f"--endpoints={self.url}", "--command-timeout=60s", *words, variables={"PATH": os.environ["PATH"]})
+
+    def apply(self, **entries):
+        """Returns the warnings."""
+        applications = [{"name": name, "read": [], "readwrite": [], "roles": []} | entry for name, entry in entries.items()]
+        module = mock.Mock(params={"enable": False, "applications": applications}, check_mode=False)
+        access.grant(module)
+        return " ".join(call.args[0] for call in module.warn.call_args_list)
+
+    def state(self):
+        """Returns the roles of each user, and the names of all roles."""
+        ask = machine.Etcdctl().json
+        users = {name: set(ask("user", "get", name).get("roles", [])) - {machine.MARK} for name in ask("user", "list").get("users", [])}
+        return users, set(ask("role", "list").get("roles", [])) - {machine.MARK}
+
+    def by_hand(self, *lines):
+        for line in lines:
+            self.etcdctl(*line.split())
+
+    def test_inventory_decides_about_its_own_users_only(self):
+        self.apply(bob={"roles": ["shop", "root"]}, shop={"read": ["/shop/"]}, old={"read": ["/old/"]})
+        self.by_hand("user add other --no-password", "user grant-role other shop", "user grant-role bob old")
+        self.apply(bob={"read": ["/bob/"]})
+        self.assertEqual(self.state(), ({"bob": {"bob"}, "other": {"shop"}}, {"bob", "shop"}))
+
+    def test_role_from_before_the_entry_is_neither_taken_nor_kept_silently(self):
+        self.apply(old={"read": ["/old/"]})
+        self.by_hand("user add api --no-password", "user grant-role api root")
+        with self.refusing("the role root by hand"):
+            self.apply(api={"read": ["/registry/"]})
+        self.assertEqual(self.state(), ({"api": {"root"}}, set()))
+        with self.refusing("the role rot, which is neither"):
+            self.apply(api={"roles": ["root", "rot"]})
+        self.assertEqual(self.state(), ({"api": {"api", "root"}}, {"api"}))
+
+    def test_user_who_is_locked_out_stays_so(self):
+        self.apply(alice={"roles": ["root"]})
+        self.by_hand("user delete alice")
+        self.assertIn("alice is locked out", self.apply(alice={"roles": ["root"]}))
+        self.assertEqual(self.state()[0], {})
+
+    def test_run_continues_after_any_interruption(self):
+        for entries, expected in [({"bob": {"read": ["/a/"], "roles": ["root"]}}, ({"bob": {"bob", "root"}}, {"bob"})), ({}, ({}, set()))]:
+            while True:
+                self.changes_left = 1
+                try:
+                    self.assertNotIn("locked out", self.apply(**entries))
+                    break
+                except Interrupted:
+                    continue
+            self.assertEqual(self.state(), expected)
