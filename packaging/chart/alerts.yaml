@@ -197,11 +197,14 @@ groups:
         annotations:
           summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} expires soon, or has expired. Renew it."
           runbook: /usr/share/retcd/docs/tasks/renew-certificates.md
+      # A chain needs all its certificates, and a CA file at least one.
       - alert: RetcdCertificateExpired
-        expr: retcd_tls_expiry_timestamp_seconds{job!="", flag=~".*cert-file"} < time()
+        expr: |
+          min without (serial, subject) (retcd_tls_expiry_timestamp_seconds{job!="", flag=~".*cert-file"}) < time()
+          or max without (serial, subject) (retcd_tls_expiry_timestamp_seconds{job!="", flag=~".*trusted-ca-file"}) < time()
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.subject }} in --{{ $labels.flag }} of {{ $labels.instance }} has expired, so new connections fail. Renew it."
+          summary: "The --{{ $labels.flag }} of {{ $labels.instance }} has expired, so new connections fail. Renew it."
           runbook: /usr/share/retcd/docs/tasks/renew-certificates.md
       - alert: RetcdTLSFileUnusable
         expr: retcd_tls_file_unusable{job!=""} == 1

@@ -81,6 +81,8 @@ tests:
       - { series: 'etcd_server_proposals_committed_total{job="bad", instance="receives-late"}', values: 0+50000x180 }
       - { series: 'etcd_server_proposals_applied_total{job="bad", instance="receives-late"}', values: 0+50000x180 }
       - { series: 'retcd_tls_expiry_timestamp_seconds{job="expired", instance="m1", flag="peer-cert-file"}', values: 10000+0x180 }
+      - { series: 'retcd_tls_expiry_timestamp_seconds{job="good", instance="m1", flag="trusted-ca-file", serial="2"}', values: 9000000+0x180 }
+      - { series: 'retcd_tls_expiry_timestamp_seconds{job="expired", instance="m1", flag="trusted-ca-file"}', values: -100000+0x180 }
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 3h
@@ -95,7 +97,7 @@ tests:
           - { labels: '{alertname="RetcdMemberLagging", job="bad"}', value: 2 }
           - { labels: '{alertname="RetcdQuotaFull", job="full"}', value: 1 }
           - { labels: '{alertname="RetcdQuotaNearlyFull", job="full"}', value: 1 }
-          - { labels: '{alertname="RetcdCertificateExpired", job="expired"}', value: 1 }
+          - { labels: '{alertname="RetcdCertificateExpired", job="expired"}', value: 2 }
           - { labels: '{alertname="RetcdDiskStalled", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDiskSpaceShort", job="bad"}', value: 1 }
           - { labels: '{alertname="RetcdDamageFound", job="bad"}', value: 1 }

@@ -150,7 +150,7 @@ def upgrade(admin: Admin) -> None:
     admin.set_vars(retcd_applications=[{"name": "shop", "read": "/a/,/b/", "readwrite": ["/shop/"]}])
     admin.play("apply")
     admin.etcdctl("user add by-hand:secret; etcdctl user grant-role by-hand shop")
-    read_access = "user list; etcdctl user get by-hand; etcdctl role get shop; etcdctl user get shop | sed 's/ retcd-inventory//'"
+    read_access = "user list; etcdctl user get by-hand; etcdctl role get shop; etcdctl user get shop"
     access = admin.etcdctl(read_access)
     old = admin.run("etcd --version")
     read_secrets = "find pki backup.key -type f -name '*key*' -exec sha256sum {} + | sort"

@@ -28,7 +28,7 @@ def browser(admin: Admin) -> None:
     """Chromium shows a full database as one problem, and the printed commands repair it in the manual's shell."""
     path = "docs/tasks/open-status-page.md"
     admin.set_vars(retcd_settings={"quota-backend-bytes": 3_000_000, "auto-defrag": False, "auto-disalarm": False})
-    admin.reader.follow(pages.parse(path, (ROOT / path).read_text().replace("tee /dev/stderr", "tee /run/password")))
+    admin.reader.follow(pages.parse(path, (ROOT / path).read_text().replace('echo "$PASSWORD"', 'echo "$PASSWORD" >/run/password')))
     admin.run("""mkdir -p ~/.pki/nssdb; store=sql:$HOME/.pki/nssdb; certutil -N -d $store --empty-password
         pk12util -d $store -i ~/etcd.p12 -w /run/password; certutil -A -d $store -n etcd -t C,, -i ~/etcd-ca.pem""")
     # This stands for the click that chooses the certificate.

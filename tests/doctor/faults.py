@@ -17,7 +17,10 @@ SMALL_QUOTA = {"quota-backend-bytes": QUOTA}
 
 
 def fault(setups=SETUPS, settings=None, stops_clients=False):
-    """Registers a fault, with the setups in which it can happen and the settings of all members. One that stops clients gets a Prometheus."""
+    """Registers a fault, with the setups in which it can happen and the settings of all members.
+
+    A fault that stops clients also gets a Prometheus, which must fire a critical alert.
+    """
 
     def register(function):
         FAULTS[function.__name__] = (function, setups, settings or {}, stops_clients)

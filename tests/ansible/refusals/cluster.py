@@ -59,6 +59,7 @@ class Cluster(Case):
             "path_errors": [],
             "tls_errors": [],
             "tls": {},
+            "tls_crls": {},
             "tls_in_use": {},
             "unknown_names": [],
             "other_etcd": {"unit": "", "servers": [], "programs": [], "files": [], "data_dirs": [], "has_kubespray": False},

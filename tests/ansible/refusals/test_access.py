@@ -34,18 +34,19 @@ class Access(Case):
             self.changes_left -= 1
         return machine.run("etcdctl", f"--endpoints={self.url}", "--command-timeout=60s", *words, variables={"PATH": os.environ["PATH"]})
 
-    def apply(self, **entries):
+    def apply(self, may_end=True, **entries):
         """Returns the warnings."""
         applications = [{"name": name, "read": [], "readwrite": [], "roles": []} | entry for name, entry in entries.items()]
-        module = mock.Mock(params={"enable": False, "applications": applications}, check_mode=False)
+        params = {"enable": False, "root_user": "admin", "may_end": may_end, "applications": applications}
+        module = mock.Mock(params=params, check_mode=False)
         access.grant(module)
         return " ".join(call.args[0] for call in module.warn.call_args_list)
 
     def state(self):
         """Returns the roles of each user, and the names of all roles."""
         ask = machine.Etcdctl().json
-        users = {name: set(ask("user", "get", name).get("roles", [])) - {machine.MARK} for name in ask("user", "list").get("users", [])}
-        return users, set(ask("role", "list").get("roles", [])) - {machine.MARK}
+        users = {name: set(ask("user", "get", name).get("roles", [])) for name in ask("user", "list").get("users", [])}
+        return users, {role for role in ask("role", "list").get("roles", []) if not role.startswith(machine.MARK)}
 
     def by_hand(self, *lines):
         for line in lines:
@@ -56,6 +57,22 @@ class Access(Case):
         self.by_hand("user add other --no-password", "user grant-role other shop", "user grant-role bob old")
         self.apply(bob={"read": ["/bob/"]})
         self.assertEqual(self.state(), ({"bob": {"bob"}, "other": {"shop"}}, {"bob", "shop"}))
+
+    def test_access_ends_only_on_purpose_and_also_after_a_lock_out(self):
+        self.apply(shop={"read": ["/shop/"]}, admin={"roles": ["root"]})
+        self.by_hand("user delete shop", "user add shop --no-password", "user grant-role shop shop")
+        with self.refusing("would end the access of shop ('/shop/')"):
+            self.apply(may_end=False)
+        self.assertIn("shop", self.state()[0])
+        self.assertIn("ends the access of shop", self.apply())
+        self.assertEqual(self.state()[0], {"admin": {"admin", "root"}})
+
+    def test_role_of_a_deleted_entry_ends_for_other_entries_too(self):
+        self.apply(shop={"read": ["/shop/"]}, bob={"roles": ["shop"]})
+        with self.refusing("bob should have the role shop"):
+            self.apply(bob={"roles": ["shop"]})
+        self.assertEqual(self.state(), ({"bob": {"bob"}}, {"bob"}))
+        self.assertNotIn("locked out", self.apply(shop={"read": ["/shop/"]}, bob={"roles": ["shop"]}))
 
     def test_role_from_before_the_entry_is_neither_taken_nor_kept_silently(self):
         self.apply(old={"read": ["/old/"]})

@@ -62,6 +62,7 @@ class Certificates(External):
         info, address = self.infos["m2"], "subjectAltName=IP:192.0.2.2"
         for place, change, text in [
             (info, {"tls_errors": ["it is missing."]}, "m2: it is missing."),
+            (info, {"tls_crls": {"/empty": ""}}, "/empty is no revocation list"),
             (info, {"time": info["time"] * 2}, "has expired"),
             (info, {"error": "etcdserver: permission denied"}, "does not have the role root"),
             (info, {"tls_in_use": self.files(2, ca="old")}, "m2, as it runs now, would not accept"),

@@ -76,6 +76,15 @@ class Inventory(Cluster):
             with mock.patch.dict(self.vars, variables):
                 self.assertIn(text, self.review())
 
+    def test_repeated_key_is_refused(self):
+        sources = [str(self.put("hosts", "[etcd]\nm1 retcd_name=a"))]
+        self.put("group_vars/web.yml", "port: 80\nport: !vault x")
+        review.check_repeated_keys(sources)
+        for text in ["retcd_applications: []\nretcd_applications: []", "etcd:\n  vars: {retcd_timeout: 9}\n  vars: {a: b}"]:
+            self.put("group_vars/etcd.yml", text)
+            with self.refusing("a second time"):
+                review.check_repeated_keys(sources)
+
     def test_group_vars_beside_an_importing_playbook_get_a_warning(self):
         playbooks = [str(self.put("site.yml"))]
         self.put("group_vars/web.yml", "port: 80")

@@ -8,7 +8,7 @@ from contextlib import suppress
 from unittest import mock
 
 from ansible_collections.retcd.cluster.plugins.module_utils.machine import DIGEST
-from ansible_collections.retcd.cluster.plugins.plugin_utils import elsewhere, outdated
+from ansible_collections.retcd.cluster.plugins.plugin_utils import elsewhere
 
 from .cluster import Cluster
 
@@ -217,17 +217,9 @@ class RunningCluster(Cluster):
             self.apply()
         self.refuses_return_before("finish")
 
-    def test_deleted_entry_loses_its_certificate_also_after_another_playbook_has_run(self):
-        self.pki("add-client", "by-hand")
-        with mock.patch.dict(self.vars, retcd_applications=[{"name": "old", "roles": ["root"]}]):
-            self.apply()
-        record = outdated.record(self.survey(), max(outdated.history(self.survey())))
-        for info in self.infos.values():
-            info["record"] = record
-        self.assertEqual([command[1::2] for command in self.plan().commands], [["revoke", "old"]])
-        self.apply()
-        self.pki("add-client", "old")
-        self.assertEqual(self.plan().commands, [])
+    def test_only_a_list_in_a_known_inventory_may_end_access(self):
+        for variables, expected in [({}, False), ({"applications": []}, True), ({"applications": [], "accept_pki": True}, False)]:
+            self.assertEqual(self.plan(**variables).may_end_access, expected)
 
     def test_member_that_was_set_up_by_hand(self) -> None:
         del self.infos["m2"]["settings"][DIGEST]

@@ -16,6 +16,7 @@ NO_FILES = ["", "default", "stdout", "stderr", "systemd/journal", "/dev/stdout",
 class ActionModule(Action):
     def act(self, task_vars: Result) -> Result:
         hosts = self.hosts(task_vars)
+        review.check_repeated_keys(task_vars["ansible_inventory_sources"])
         secrets = Secrets(hosts[0].options)
         if not self._task.check_mode:
             lock.acquire(secrets.pki, str(secrets.state.get("id", "")))

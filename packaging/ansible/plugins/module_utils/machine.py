@@ -37,8 +37,8 @@ TLS_FLAGS = {
     "root_cert": "auto-join-cert-file",
     "root_key": "auto-join-key-file",
 }
-# The role of the users that come from the inventory. It has no permissions.
-MARK = "retcd-inventory"
+# With the name of an entry of the inventory, this is the name of a role that marks the entry in the cluster.
+MARK = "retcd-entry:"
 # The members share a backup directory through the group etcd, so it has this ID on all of them.
 GID = 2379
 # This variable of the member has a checksum of all settings that need a restart. Comparing it with that of the running process finds a

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import grp
 import os
 import pwd
@@ -87,6 +88,12 @@ def read_certificates(path: str) -> str:
     """Returns no key, and nothing for a missing file."""
     text = Path(path).read_text(errors="replace") if os.path.isfile(path) else ""
     return "\n".join(split_certificates(text))
+
+
+def read_revocations(certificates: Mapping[str, str]) -> dict[str, str]:
+    """Returns the revocation lists in base64, by their paths."""
+    lists = [path for name, path in certificates.items() if name.endswith("crl") and os.path.isfile(path)]
+    return {path: base64.b64encode(Path(path).read_bytes()).decode() for path in lists}
 
 
 def read_public(certificates: Mapping[str, str]) -> dict[str, str]:

@@ -1,8 +1,9 @@
 #!/usr/bin/python
 """Makes the users and roles equal to the inventory's entries.
 
-The user of each entry has the empty role `MARK`. By that, a later run knows the user of a deleted entry, also after a restore. A user
-is created before its role, and the role gets its permissions last. So an interrupted run never looks like a lock-out.
+Each entry has an empty role that nobody holds, `MARK` with its name. By that, a later run knows a deleted entry, also after a restore, and
+after somebody has deleted its user and created it again. A user is created before its role, and the role gets its permissions last. So an
+interrupted run never looks like a lock-out. Ending an entry's access can be undone, because its certificate stays.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ description:
 options:
   enable: {type: bool, default: false, description: Turns on authentication.}
   root_user: {type: str, default: root, description: The user in the members' certificates for the role C(root).}
+  may_end: {type: bool, default: false, description: Allows deleting the users of missing entries.}
   applications: {type: list, elements: dict, default: [], description: As in C(retcd_applications).}
 author: The retcd authors
 """
@@ -52,7 +54,11 @@ def grant(module: AnsibleModule) -> Result:
         if module.params["enable"]:
             changes.commands += enable(module.params["root_user"], users)
         else:
-            module.warn("Authentication is off, so each client certificate allows everything. To turn it on: etcdctl auth enable")
+            module.warn(
+                "Authentication is off, so each client certificate allows everything. Before you run `etcdctl auth enable`, give each "
+                f"client a user, and give the user {module.params['root_user']} the role root."
+            )
+    end_access(changes, module.params, users, roles)
     plan(changes, entries, users, roles)
 
     for warning in changes.warnings:
@@ -73,21 +79,37 @@ def enable(root_user: str, users: dict[str, list[str]]) -> list[Command]:
     return [*commands, ["auth", "enable"]]
 
 
+def end_access(changes: Changes, params: Result, users: dict[str, list[str]], roles: dict[str, list[Result]]) -> None:
+    """Deletes the users and roles of deleted entries, also from `users` and `roles`."""
+    marked = {role.removeprefix(MARK) for role in roles if role.startswith(MARK)}
+    held_by_others = {role for name, held in users.items() if name not in marked for role in held}
+    for name in sorted(marked - {entry["name"] for entry in params["applications"]}):
+        rights = [repr(base64.b64decode(row["key"]))[1:] for row in roles.get(name, [])]
+        rights += [f"the role {role}" for role in users.get(name, []) if role != name]
+        access = f"the access of {name} ({', '.join(rights)})"
+        if not params["may_end"]:
+            changes.mistakes.append(
+                f"The inventory would end {access}, but it has no retcd_applications, or this run has retcd_accept_pki. Add the entry. "
+                "To end its access instead, run the playbook with a list that lacks it, such as `retcd_applications: []`."
+            )
+            continue
+        # The playbooks themselves work as that user.
+        if name != params["root_user"]:
+            changes.warnings.append(f"This run ends {access}. To undo that, put its entry back.")
+            if name in roles and name not in held_by_others:
+                changes.commands.append(["role", "delete", name])
+                del roles[name]
+                users.update({user: [role for role in held if role != name] for user, held in users.items()})
+            if users.pop(name, None) is not None:
+                changes.commands.append(["user", "delete", name])
+        changes.commands.append(["role", "delete", MARK + name])
+
+
 def plan(changes: Changes, entries: list[Result], users: dict[str, list[str]], roles: dict[str, list[Result]]) -> None:
     """`users` has the roles of each user, and `roles` the permissions of each role."""
-    names = {entry["name"] for entry in entries}
-    needed = {role for entry in entries for role in entry["roles"]} | {role for held in users.values() if MARK not in held for role in held}
-    deleted = sorted(name for name, held in users.items() if MARK in held and name not in names)
-    unneeded = set(deleted) & set(roles) - needed
-    changes.commands += [["role", "delete", name] for name in sorted(unneeded)]
-    changes.commands += [["user", "delete", name] for name in deleted]
-    users = {name: [role for role in held if role not in unneeded] for name, held in users.items()}
-
-    if entries and MARK not in roles:
-        changes.commands.append(["role", "add", MARK])
     present = {"root", *roles}
     # An entry may have the role of a later one, so all own roles come first.
-    admitted = [entry for entry in entries if plan_entry(changes, entry, users.get(entry["name"]), roles.get(entry["name"]))]
+    admitted = [entry for entry in entries if plan_entry(changes, entry, users.get(entry["name"]), roles)]
     present |= {entry["name"] for entry in admitted}
     for entry in admitted:
         name = entry["name"]
@@ -98,16 +120,19 @@ def plan(changes: Changes, entries: list[Result], users: dict[str, list[str]], r
                 changes.mistakes.append(f"{name} should have the role {role}, which is neither an entry nor a role of the cluster.")
 
 
-def plan_entry(changes: Changes, entry: Result, held: list[str] | None, permissions: list[Result] | None) -> bool:
-    """`held` is None without a user, and `permissions` without a role. Returns whether the entry may get further roles."""
+def plan_entry(changes: Changes, entry: Result, held: list[str] | None, roles: dict[str, list[Result]]) -> bool:
+    """`held` is None without a user. Returns whether the entry may get further roles."""
     name = entry["name"]
-    unlisted = sorted(set(held or []) - {name, MARK, *entry["roles"]})
-    if unlisted and MARK not in (held or []):
+    permissions, is_new = roles.get(name), MARK + name not in roles
+    unlisted = sorted(set(held or []) - {name, *entry["roles"]})
+    if unlisted and is_new:
         changes.mistakes.append(
             f"{name} was left as it is, because somebody has given it the role {unlisted[0]} by hand. To keep that role, add it to the "
             f"entry's roles. Otherwise run: etcdctl user revoke-role {name} {unlisted[0]}"
         )
         return False
+    if is_new:
+        changes.commands.append(["role", "add", MARK + name])
     changes.commands += [["user", "revoke-role", "--", name, role] for role in unlisted]
     if permissions is not None and (held is None or (permissions and name not in held)):
         remedy = f"To let it back in, run `etcdctl role delete {name}`, and this playbook."
@@ -117,7 +142,8 @@ def plan_entry(changes: Changes, entry: Result, held: list[str] | None, permissi
         changes.commands.append(["user", "add", name, "--no-password"])
     if permissions is None:
         changes.commands.append(["role", "add", name])
-    changes.commands += [["user", "grant-role", name, role] for role in (MARK, name) if role not in (held or [])]
+    if name not in (held or []):
+        changes.commands.append(["user", "grant-role", name, name])
     changes.commands += change_permissions(entry, permissions or [])
     return True
 
@@ -146,6 +172,7 @@ if __name__ == "__main__":
     ARGUMENTS = {
         "enable": {"type": "bool", "default": False},
         "root_user": {"type": "str", "default": "root"},
+        "may_end": {"type": "bool", "default": False},
         "applications": {"type": "list", "elements": "dict", "default": []},
     }
     run_module(ARGUMENTS, grant)

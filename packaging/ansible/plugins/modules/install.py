@@ -9,6 +9,8 @@ import os
 import shutil
 import tarfile
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from ansible.module_utils.basic import AnsibleModule
@@ -23,8 +25,9 @@ description:
   - It also creates the user and the group C(etcd), and deletes the uploaded file.
 options:
   path: {type: str, required: true, description: The uploaded file.}
-  unit: {type: str, required: true, description: The systemd unit for the archive.}
-  backup_url: {type: str, required: true, description: The backup store. A new user gets the IDs of its directory.}
+  only_try: {type: bool, default: false, description: Only checks that the file is an intact package of retcd.}
+  unit: {type: str, description: The systemd unit for the archive.}
+  backup_url: {type: str, description: The backup store. A new user gets the IDs of its directory.}
 author: The retcd authors
 """
 
@@ -35,6 +38,10 @@ LOCK_SECONDS = 300
 
 def install(module: AnsibleModule) -> Result:
     path = Path(module.params["path"])
+    if module.params["only_try"]:
+        if not module.check_mode:
+            try_package(path)
+        return {"changed": False}
     if not module.check_mode:
         create_user(Path(module.params["backup_url"]))
         if path.suffix == ".deb":
@@ -48,6 +55,18 @@ def install(module: AnsibleModule) -> Result:
         machine.write(machine.PACKAGE_RECORD, json.dumps(record).encode())
         path.unlink()
     return {"changed": True, "diff": {"prepared": f"install {path.name}"}}
+
+
+def try_package(path: Path) -> None:
+    if path.suffix == ".deb":
+        check_deb_name(path)
+        run("dpkg-deb", "--contents", path)
+    elif path.suffix == ".rpm":
+        check_rpm_name(path)
+        run("rpm", "--upgrade", "--oldpackage", "--replacepkgs", "--test", path)
+    else:
+        with unpacked(path):
+            pass
 
 
 def create_user(store: Path) -> None:
@@ -70,8 +89,16 @@ def check_name(path: Path, name: str) -> None:
         raise Refusal(f"{path.name} is the package {name}, not retcd.")
 
 
-def install_deb(path: Path) -> None:
+def check_deb_name(path: Path) -> None:
     check_name(path, run("dpkg-deb", "--field", path, "Package").strip())
+
+
+def check_rpm_name(path: Path) -> None:
+    check_name(path, run("rpm", "--query", "--package", "--nosignature", "--queryformat=%{NAME}", path))
+
+
+def install_deb(path: Path) -> None:
+    check_deb_name(path)
     deadline = time.monotonic() + LOCK_SECONDS
     while True:
         try:
@@ -85,7 +112,7 @@ def install_deb(path: Path) -> None:
 
 def install_rpm(path: Path) -> None:
     """A machine that demands signatures keeps that rule."""
-    check_name(path, run("rpm", "--query", "--package", "--nosignature", "--queryformat=%{NAME}", path))
+    check_rpm_name(path)
     try:
         run("rpm", "--upgrade", "--oldpackage", "--replacepkgs", path)
     except Refusal as refusal:
@@ -95,7 +122,16 @@ def install_rpm(path: Path) -> None:
 
 
 def install_archive(path: Path, unit: str) -> None:
-    """Replaces no binary until all three are known to run here."""
+    with unpacked(path) as staged:
+        for name, target in staged.items():
+            target.replace(target.with_name(name))
+    machine.write(Path("/etc/systemd/system/etcd.service"), unit.replace("/usr/bin/etcd", "/usr/local/bin/etcd").encode(), 0o644)
+    run("systemctl", "daemon-reload")
+
+
+@contextmanager
+def unpacked(path: Path) -> Iterator[dict[str, Path]]:
+    """Yields the three binaries under temporary names, once they are known to run here."""
     staged = {name: Path(f"/usr/local/bin/.{name}.new") for name in PROGRAMS}
     try:
         with tarfile.open(path) as archive:
@@ -111,16 +147,19 @@ def install_archive(path: Path, unit: str) -> None:
                 target.chmod(0o755)
         if "retcd" not in run(staged["etcd"], "--version"):
             raise Refusal(f"{path.name} is not an archive of retcd.")
-        for name, target in staged.items():
-            target.replace(target.with_name(name))
+        yield staged
     except (tarfile.TarError, EOFError) as error:
         raise Refusal(f"{path.name} is damaged. {machine.as_sentences(str(error).splitlines())}") from None
     finally:
         for target in staged.values():
             target.unlink(missing_ok=True)
-    machine.write(Path("/etc/systemd/system/etcd.service"), unit.replace("/usr/bin/etcd", "/usr/local/bin/etcd").encode(), 0o644)
-    run("systemctl", "daemon-reload")
 
 
 if __name__ == "__main__":
-    machine.run_module({name: {"type": "str", "required": True} for name in ["path", "unit", "backup_url"]}, install)
+    ARGUMENTS = {
+        "path": {"type": "str", "required": True},
+        "only_try": {"type": "bool", "default": False},
+        "unit": {"type": "str"},
+        "backup_url": {"type": "str"},
+    }
+    machine.run_module(ARGUMENTS, install)

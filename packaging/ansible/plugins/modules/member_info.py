@@ -62,6 +62,7 @@ def inspect(module: AnsibleModule) -> Result:
         "path_errors": list(paths.find_unwritable(directories, module.params["outputs"])),
         "tls_errors": list(paths.find_unusable(certificates)),
         "tls": paths.read_public(certificates),
+        "tls_crls": paths.read_revocations(certificates),
         "tls_in_use": paths.read_public(machine.own_certificates()) if certificates and pid else {},
         "unknown_names": [name for name in module.params["peers"] if name != module.params["address"] and not is_known(name)],
         "other_etcd": other_etcd.find(service),

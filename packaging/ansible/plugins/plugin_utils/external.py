@@ -6,6 +6,7 @@ that a running member still uses.
 
 from __future__ import annotations
 
+import base64
 import shlex
 
 from ..module_utils.machine import PKI, Refusal
@@ -32,6 +33,9 @@ def check(survey: Survey, machines: list[Machine]) -> None:
 def check_own(_: Survey, machine: Machine) -> None:
     if errors := machine.info["tls_errors"]:
         raise Refusal(errors[0])
+    for path, content in machine.info["tls_crls"].items():
+        if not pem.is_crl(base64.b64decode(content)):
+            raise Refusal(f"{path} is no revocation list, so the member would refuse all connections.")
     paths, files = machine.host.options["certificates"], machine.info["tls"]
     for name, (ca, purposes) in USES.items():
         for purpose in purposes:

@@ -128,6 +128,8 @@ def load_host(host: str, variables: Mapping[str, Any]) -> Host:
         raise Refusal("retcd_backup_url must be an absolute path, or s3://BUCKET/PREFIX.")
     if bool(options["s3_access_key"]) != bool(options["s3_secret_key"]):
         raise Refusal("retcd_s3_access_key and retcd_s3_secret_key need each other.")
+    options["has_applications"] = options["applications"] is not None
+    options["applications"] = options["applications"] or []
     options["certificates"] = checked_certificates(options["certificates"] or {})
     if options["adopt"] and not options["certificates"]:
         raise Refusal("retcd_adopt needs the members' present certificates in retcd_certificates: docs/start/adopt-cluster.md.")
@@ -193,10 +195,10 @@ def checked_address(text: str) -> str:
 
 
 def check_applications(hosts: list[Host]) -> None:
-    taken = {"root", MARK, *(host.name for host in hosts)}
+    taken = {"root", *(host.name for host in hosts)}
     for application in hosts[0].options["applications"]:
         name = application["name"]
-        if not NAME.fullmatch(name) or name in taken:
+        if not NAME.fullmatch(name) or name in taken or name.startswith(MARK):
             raise Refusal(f"retcd_applications: the name {name!r} is invalid, or in use by root, a member or another application.")
         taken.add(name)
         for kind in ["read", "readwrite", "roles"]:

@@ -1,8 +1,7 @@
 """Refuses an inventory or a `pki` that is behind the cluster, because it would give back what was taken away.
 
-Each member has a record of the last run that changed either: its line in the history beside the inventory, the inventory's checksum,
-the keys of `pki`, and the entries that have certificates. An inventory without that line has not seen the change. The line is written
-first, so an interrupted run can be repeated.
+Each member has a record of the last run that changed either: its line in the history beside the inventory, the inventory's checksum, and
+the keys of `pki`. An inventory without that line has not seen the change. The line is written first, so an interrupted run can be repeated.
 """
 
 from __future__ import annotations
@@ -63,14 +62,8 @@ def history(survey: Survey) -> list[str]:
 def record(survey: Survey, run: str) -> Result:
     """Returns the record for the members: the last one if nothing differs, or else that of `run`."""
     last = survey.last_record()
-    own = {"id": survey.secrets.id, "inventory": survey.inventory_checksum(), "pki": survey.secrets.contents(), "clients": clients(survey)}
+    own = {"id": survey.secrets.id, "inventory": survey.inventory_checksum(), "pki": survey.secrets.contents()}
     return last if last | own == last else own | {"run": run}
-
-
-def clients(survey: Survey) -> list[str]:
-    """Returns the inventory's present and former entries whose certificates are valid."""
-    names = {*survey.last_record().get("clients", []), *(entry["name"] for entry in survey.options["applications"])}
-    return sorted(filter(survey.secrets.is_client, names))
 
 
 def extend_history(survey: Survey) -> bool:

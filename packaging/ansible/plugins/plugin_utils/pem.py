@@ -35,6 +35,15 @@ def has_host(chain: str, host: str) -> bool:
         return not {host, f"*.{host.partition('.')[2]}"}.isdisjoint(map(str.lower, names.get_values_for_type(x509.DNSName)))
 
 
+def is_crl(content: bytes) -> bool:
+    try:
+        (x509.load_pem_x509_crl if b"-----BEGIN" in content else x509.load_der_x509_crl)(content)
+    except ValueError as error:
+        # A file in DER may have several lists.
+        return "ExtraData" in str(error)
+    return True
+
+
 @functools.cache
 def find_fault(trusted: str, chain: str, purpose: str, time: int | None = None) -> str:
     """Returns why these CAs do not accept a chain for a purpose, `sslserver` or `sslclient`. Without a time, dates do not count."""

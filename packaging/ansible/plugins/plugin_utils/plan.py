@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from uuid import uuid4
 
 from ..module_utils.machine import CREDENTIALS, NO_QUORUM, Refusal, Result, hide_secrets
-from . import external, guards, outdated
+from . import external, guards
 from .secrets import Command
 from .settings import Settings, needing_restart
 from .survey import Machine, Survey
@@ -57,6 +57,8 @@ class Plan:
     order: list[str]
     applications: list[Result]
     root_user: str
+    # Whether a missing entry means that somebody has deleted it. An inventory that was written again may simply lack it.
+    may_end_access: bool
     # What etcdutl does on the control machine.
     commands: list[Command] = field(default_factory=list)
     # This run creates the cluster; this run or an interrupted one does.
@@ -92,6 +94,7 @@ def make(survey: Survey, goal: str) -> Plan:
         order=[machine.host.host for machine in order],
         applications=survey.options["applications"],
         root_user=survey.root_user(),
+        may_end_access=survey.options["has_applications"] and not survey.options["accept_pki"],
     )
     if goal == "remove_member":
         plan_removal(survey, plan)
@@ -162,8 +165,6 @@ def plan_cluster(survey: Survey, plan: Plan, may_start: bool) -> None:
         raise Refusal(f"{secrets.key} is missing. Put it there, or create a key for later backups: etcdutl snapshot keygen {secrets.key}")
     plan.commands = [] if has_key else [["snapshot", "keygen", str(secrets.key)]]
     plan.commands += secrets.updates([machine.host for machine in survey.targets])
-    deleted = set(outdated.clients(survey)) - {entry["name"] for entry in plan.applications}
-    plan.commands += [secrets.command("revoke", name) for name in sorted(deleted)]
 
     for machine in survey.targets:
         wanted = survey.settings(machine.host)

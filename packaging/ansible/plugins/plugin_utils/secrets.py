@@ -88,10 +88,6 @@ class Secrets:
     def is_revoked(self, name: str) -> bool:
         return bool(self._holders.get(name, {}).get("is_revoked"))
 
-    def is_client(self, name: str) -> bool:
-        """Whether it has a valid certificate, and is no member."""
-        return name in self._holders and not self.is_revoked(name) and name not in self.members()
-
     def public_keys(self) -> list[str]:
         """The newest is last."""
         return self.etcdutl("snapshot", "keygen", "--show", str(self.key)).split() if self.key.exists() else []

@@ -40,7 +40,6 @@ argument_specs:
       retcd_applications:
         type: list
         elements: dict
-        default: []
         description: Applications and people. Each gets a certificate, a user and a role of its name.
         options:
           name:

@@ -7,6 +7,7 @@
       retcd.cluster.access:
         enable: "{{ __retcd_plan.is_setup }}"
         root_user: "{{ __retcd_plan.root_user }}"
+        may_end: "{{ __retcd_plan.may_end_access }}"
         applications: "{{ __retcd_plan.applications }}"
 
     - name: Take a backup, and read it back

@@ -7,6 +7,12 @@
     - name: Upload the package
       ansible.builtin.import_tasks: upload.yml
 
+    - name: Try the package, before an adoption takes the old binary away
+      retcd.cluster.install:
+        path: /var/cache/retcd/{{ __retcd_host.package | basename }}
+        only_try: true
+      when: not __retcd_host.is_configured
+
     - name: Check the backup store
       retcd.cluster.send:
         kind: store
