@@ -298,7 +298,7 @@ impl Decoder {
     /// Returns status and data.
     fn decode(&mut self, data: &[u8]) -> Result<(String, String), Failure> {
         let failed = |error| failure("run", "the stream decoder", &error);
-        let mut hex: String = data.iter().map(|byte| format!("{byte:02x}")).collect();
+        let mut hex = gotext::strconv::hex(data);
         hex.push('\n');
         self.input.write_all(hex.as_bytes()).map_err(failed)?;
         let mut answer = Vec::new();

@@ -2,23 +2,38 @@
 
 use std::time::Duration;
 
+use data_encoding::HEXLOWER;
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory as _};
 
 /// `%q` of a string that may hold any bytes: invalid UTF-8 becomes `\xNN`.
 ///
 /// The tables of `unicode-properties` decide which characters are printable. They may differ from Go's for recent additions to Unicode.
 pub fn quote(bytes: &[u8]) -> String {
-    let mut text = String::from("\"");
+    let mut text = String::with_capacity(bytes.len() + 2);
+    text.push('"');
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
             push_quoted(&mut text, c);
         }
-        for byte in chunk.invalid() {
-            text.push_str(&format!("\\x{byte:02x}"));
-        }
+        push_escaped(&mut text, chunk.invalid());
     }
     text.push('"');
     text
+}
+
+/// `%x` of bytes.
+pub fn hex(bytes: &[u8]) -> String {
+    HEXLOWER.encode(bytes)
+}
+
+/// Appends each byte as `\xNN`.
+pub fn push_escaped(text: &mut String, bytes: &[u8]) {
+    let digit = |number: u8| char::from(b"0123456789abcdef"[usize::from(number & 0xf)]);
+    for byte in bytes {
+        text.push_str("\\x");
+        text.push(digit(byte >> 4));
+        text.push(digit(*byte));
+    }
 }
 
 fn push_quoted(text: &mut String, c: char) {
@@ -33,7 +48,7 @@ fn push_quoted(text: &mut String, c: char) {
         '\t' => text.push_str("\\t"),
         '\x0b' => text.push_str("\\v"),
         c if is_print(c) => text.push(c),
-        c if c < ' ' || c == '\x7f' => text.push_str(&format!("\\x{:02x}", u32::from(c))),
+        c if c.is_ascii() => push_escaped(text, c.encode_utf8(&mut [0]).as_bytes()),
         c if u32::from(c) < 0x1_0000 => text.push_str(&format!("\\u{:04x}", u32::from(c))),
         c => text.push_str(&format!("\\U{:08x}", u32::from(c))),
     }

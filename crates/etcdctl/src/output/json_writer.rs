@@ -90,7 +90,10 @@ impl<T: Json> Json for Option<T> {
 
 impl Json for Bytes {
     fn write(&self, out: &mut Vec<u8>) {
-        STANDARD.encode(self).write(out);
+        // base64 has no character that needs an escape.
+        out.push(b'"');
+        out.extend_from_slice(STANDARD.encode(self).as_bytes());
+        out.push(b'"');
     }
 }
 

@@ -86,7 +86,8 @@ impl Page {
 
     fn shown(&mut self, bytes: &[u8]) {
         if self.hex {
-            let text: String = bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect();
+            let mut text = String::with_capacity(4 * bytes.len());
+            gotext::strconv::push_escaped(&mut text, bytes);
             self.line(&text);
         } else {
             self.bytes(bytes);

@@ -4,6 +4,7 @@
 
 use cmdline::Failure;
 use gotext::strconv;
+pub(super) use gotext::strconv::hex;
 use sha256::Sha256;
 
 /// A format of keys and values.
@@ -49,10 +50,6 @@ impl Format {
 /// A key in the content of a page: quoted, or hexadecimal if it cannot be printed.
 pub(super) fn key(bytes: &[u8]) -> String {
     if is_printable(bytes) { strconv::quote(bytes) } else { hex(bytes) }
-}
-
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Parses hexadecimal digits.

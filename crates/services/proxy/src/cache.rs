@@ -22,7 +22,8 @@
 //! Upstream: `server/proxy/grpcproxy/cache` (3.6.16). Differs: tokens, tickets and the limit in bytes; ranges in
 //! transactions are not cached.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use locks::{Mutex, MutexGuard};
@@ -60,6 +61,15 @@ impl Interval {
         self.reaches(&other.key) && other.reaches(&self.key)
     }
 
+    /// Returns the start that all its keys have in common. Two intervals can overlap only if the stem of one begins with that of the other.
+    fn stem(&self) -> Bytes {
+        match self.end.as_ref() {
+            b"" => self.key.clone(),
+            b"\0" => Bytes::new(),
+            end => self.key.slice(..common_length(&self.key, end)),
+        }
+    }
+
     /// Returns a short interval that contains this one, and shares no buffer with it.
     fn short_copy(&self) -> Self {
         let key = self.key.get(..WRITTEN_KEY_BYTES_MAX).unwrap_or(&self.key);
@@ -78,8 +88,12 @@ impl Interval {
     }
 }
 
+fn common_length(one: &[u8], other: &[u8]) -> usize {
+    one.iter().zip(other).take_while(|(one, other)| one == other).count()
+}
+
 /// The token of the client, and the encoded request.
-type CacheKey = (Bytes, Vec<u8>);
+type CacheKey = (Bytes, Bytes);
 
 /// See the module.
 #[derive(Debug)]
@@ -95,6 +109,8 @@ struct Inner {
     entries: BTreeMap<u64, Entry>,
     /// Place of each response in `entries`.
     uses: HashMap<CacheKey, u64>,
+    /// The responses for the latest revision, by the [stem](Interval::stem) of their interval.
+    by_stem: BTreeMap<Bytes, BTreeSet<CacheKey>>,
     last_use: u64,
     size_bytes: usize,
     /// The most recently written intervals, numbered in order.
@@ -168,7 +184,7 @@ impl Cache {
         response: &RangeResponse,
     ) {
         let cache_key = cache_key(token, request);
-        // The request is kept three times: in both tables, and as an interval.
+        // The request is also kept as an interval and a stem.
         let size_bytes = response.encoded_len() + token.len() + 3 * cache_key.1.len();
         if size_bytes > self.bytes_max {
             return;
@@ -195,6 +211,10 @@ impl Cache {
         inner.uses.insert(cache_key.clone(), now);
         inner.size_bytes += size_bytes;
         let revision = request.revision;
+        if revision <= 0 {
+            let stem = Bytes::copy_from_slice(&interval.stem());
+            inner.by_stem.entry(stem).or_default().insert(cache_key.clone());
+        }
         inner.entries.insert(now, Entry { cache_key, interval, revision, response, size_bytes });
         while inner.entries.len() > ENTRIES_MAX || inner.size_bytes > self.bytes_max {
             let Some(oldest) = inner.entries.keys().next().copied() else { break };
@@ -225,6 +245,13 @@ impl Inner {
     fn remove(&mut self, used: u64) {
         if let Some(entry) = self.entries.remove(&used) {
             self.uses.remove(&entry.cache_key);
+            let stem = entry.interval.stem();
+            if let Some(same_stem) = self.by_stem.get_mut(&stem)
+                && same_stem.remove(&entry.cache_key)
+                && same_stem.is_empty()
+            {
+                self.by_stem.remove(&stem);
+            }
             self.size_bytes = self.size_bytes.saturating_sub(entry.size_bytes);
         }
     }
@@ -241,9 +268,38 @@ impl Inner {
         }
     }
 
+    /// Returns the places in `entries` of the responses that a write to this interval changes.
+    fn affected_by(&self, interval: &Interval) -> Vec<u64> {
+        let stem = interval.stem();
+        let longer = self.by_stem.range::<[u8], _>((Bound::Included(&stem[..]), Bound::Unbounded));
+        let mut related = Vec::from_iter(longer.take_while(|(other, _)| other.starts_with(&stem)));
+        // A stem with which this one begins is also at the start of all stems between the two. So each step can skip to a shorter one.
+        let mut below = Bound::Excluded(&stem[..]);
+        while let Some(found) = self.by_stem.range::<[u8], _>((Bound::Unbounded, below)).next_back()
+        {
+            let common = &stem[..common_length(found.0, &stem)];
+            below = if common.len() == found.0.len() {
+                related.push(found);
+                Bound::Excluded(common)
+            } else {
+                Bound::Included(common)
+            };
+        }
+        let places =
+            related.into_iter().flat_map(|(_, keys)| keys).filter_map(|key| self.uses.get(key));
+        places
+            .copied()
+            .filter(|place| {
+                self.entries.get(place).is_some_and(|entry| entry.interval.overlaps(interval))
+            })
+            .collect()
+    }
+
     fn invalidate(&mut self, intervals: &[Interval]) {
         for interval in intervals {
-            self.remove_where(|entry| entry.revision <= 0 && entry.interval.overlaps(interval));
+            for used in self.affected_by(interval) {
+                self.remove(used);
+            }
             self.last_write += 1;
             self.writes.push_back((self.last_write, interval.short_copy()));
             if self.writes.len() > WRITES_MAX {
@@ -255,7 +311,7 @@ impl Inner {
     fn was_written(&self, interval: &Interval, Ticket(began): Ticket) -> bool {
         let oldest = self.writes.front().map_or(self.last_write + 1, |(number, _)| *number);
         let is_forgotten = oldest > began + 1 && self.last_write > began;
-        let mut since = self.writes.iter().filter(|(number, _)| *number > began);
+        let mut since = self.writes.iter().rev().take_while(|(number, _)| *number > began);
         is_forgotten || since.any(|(_, written)| written.overlaps(interval))
     }
 }
@@ -283,7 +339,7 @@ fn may_have_leases(request: &RangeRequest, response: &RangeResponse) -> bool {
 /// read answers both.
 fn cache_key(token: &Bytes, request: &RangeRequest) -> CacheKey {
     let request = RangeRequest { serializable: true, ..request.clone() };
-    (token.clone(), request.encode_to_vec())
+    (token.clone(), request.encode_to_vec().into())
 }
 
 #[cfg(test)]
@@ -332,6 +388,30 @@ mod tests {
             fill(&cache, &cached);
             drop(cache.write(vec![interval(key, end)]));
             assert_eq!(has(&cache, &cached), !is_gone, "{key} {end:?}");
+        }
+    }
+
+    #[test]
+    fn cache_write_invalidates_exactly_the_overlapping_responses_among_many() {
+        let keys = ["\0", "a", "aa", "aab", "ab", "aba", "abb", "b", "ba"];
+        let pairs =
+            keys.iter().flat_map(|key| [""].iter().chain(&keys).map(move |end| (*key, *end)));
+        let all =
+            Vec::from_iter(pairs.filter(|(key, end)| end.len() <= 1 && *end < "a" || end > key));
+        for (key, end) in &all {
+            let cache = cache();
+            all.iter().for_each(|(key, end)| fill(&cache, &request(key, end, 0)));
+            drop(cache.write(vec![interval(key, end)]));
+            for cached in &all {
+                let is_changed = interval(key, end).overlaps(&interval(cached.0, cached.1));
+                assert_eq!(
+                    has(&cache, &request(cached.0, cached.1, 0)),
+                    !is_changed,
+                    "{key} {end} {cached:?}"
+                );
+            }
+            drop(cache.write(vec![interval("\0", "\0")]));
+            assert!(cache.lock().by_stem.is_empty());
         }
     }
 

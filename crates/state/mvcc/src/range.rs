@@ -48,6 +48,9 @@ const SORTED_BY_VALUE_BYTES: usize = 6 * size_of::<Found>();
 /// Memory for each pair of a response from the index, besides two copies of its key: its entry and its encoded numbers.
 const KEY_ONLY_BYTES: usize = 2 * size_of::<Found>();
 
+/// Most memory that is reserved for pairs that have not been seen yet. It is not resident until they are written.
+const GUESS_BYTES_MAX: usize = 64 << 20;
+
 /// Tag bytes of `RangeResponse`: `header`, `kvs`, `more`, `count`.
 const HEADER: u8 = 0x0a;
 const KVS: u8 = 0x12;
@@ -158,6 +161,14 @@ impl KeyValues {
     fn push_row(&mut self, row: &[u8]) {
         self.begin_pair(row.len());
         self.buf.extend_from_slice(row);
+    }
+
+    /// Makes room for a pair with this key. A large buffer is expensive to move, so it also gets room for `later` pairs of the same size.
+    fn reserve_for_keys(&mut self, key: &[u8], later: usize) {
+        let bytes = key.len() + KEY_ONLY_BYTES;
+        if self.buf.capacity() - self.buf.len() < bytes {
+            self.buf.reserve(bytes + later.saturating_mul(bytes).min(GUESS_BYTES_MAX));
+        }
     }
 
     /// Adds a pair with only the fields that the index has.
@@ -390,31 +401,41 @@ impl RangePlan {
         range: KeyRange<'_>,
         at: i64,
     ) -> Result<EncodedRange, Error> {
-        // All keys in one buffer, and the position of each. They are copied while the index is locked.
-        let mut keys = Vec::new();
-        let mut all = Vec::new();
+        // The pairs are encoded in the order of the index, while that is locked. Any other order needs a second copy.
+        let (copies, room) =
+            if self.order == Order::Key { (1, self.limit) } else { (2, usize::MAX) };
+        let (mut kvs, mut places, mut matches) = (KeyValues::with_capacity(0), Vec::new(), 0);
+        // An expected size is only worth a second look at the index if there is no limit.
+        let expected = match room {
+            usize::MAX => usize::try_from(source.count(range, at, 0)?).unwrap_or(0),
+            _ => 0,
+        };
         let mut want = |key: &[u8], found: Found| {
-            if all.len() == self.fetch || !source.fits(2 * keys.len() + all.len() * KEY_ONLY_BYTES)
+            if matches == self.fetch
+                || !source.fits(copies * kvs.buf.len() + places.len() * KEY_ONLY_BYTES)
             {
                 return Wanted::NoMore;
             }
             if self.passes(&found) {
-                all.push((found, keys.len(), key.len()));
-                keys.extend_from_slice(key);
+                matches += 1;
+                if kvs.len < room {
+                    kvs.reserve_for_keys(key, expected.saturating_sub(matches));
+                    kvs.push_key(key, &found);
+                    places.extend((copies == 2).then_some((found, kvs.last..kvs.buf.len())));
+                }
             }
             Wanted::No
         };
         let count = source.scan(range, at, &mut want, &mut |_| Ok(()))?;
+        let more = matches > self.limit;
         if !source.fits(0) {
-            all.clear();
-            keys.clear();
-        }
-        self.sort(&mut all, |(found, ..)| *found);
-        let more = all.len() > self.limit;
-        all.truncate(self.limit);
-        let mut kvs = KeyValues::with_capacity(keys.len() + all.len() * 16);
-        for (found, start, len) in all {
-            kvs.push_key(&keys[start..start + len], &found);
+            kvs = KeyValues::with_capacity(0);
+        } else if self.order != Order::Key {
+            self.sort(&mut places, |(found, _)| *found);
+            places.truncate(self.limit);
+            let bytes = places.iter().map(|(_, place)| place.len() + 8).sum();
+            let unsorted = std::mem::replace(&mut kvs, KeyValues::with_capacity(bytes));
+            places.into_iter().for_each(|(_, place)| kvs.push_row(&unsorted.buf[place]));
         }
         Ok(EncodedRange { revision: source.current, count, more, kvs })
     }

@@ -61,8 +61,8 @@ impl Event {
 
     /// Returns the event as clients see it: with keys that begin after this directory.
     #[must_use]
-    pub fn below(&self, directory: &str) -> Self {
-        let mut event = Self { refresh: false, ..self.clone() };
+    pub fn below(self, directory: &str) -> Self {
+        let mut event = Self { refresh: false, ..self };
         for node in [&mut event.node, &mut event.prev_node].into_iter().flatten() {
             node.trim(directory);
         }
@@ -102,8 +102,8 @@ pub struct NodeView {
 
 impl NodeView {
     fn trim(&mut self, directory: &str) {
-        if let Some(rest) = self.key.strip_prefix(directory) {
-            self.key = rest.to_owned();
+        if self.key.starts_with(directory) {
+            self.key.drain(..directory.len());
         }
         for node in &mut self.nodes {
             node.trim(directory);

@@ -28,7 +28,19 @@ impl Gateway {
 
     /// Posts a JSON document and returns the body of the response.
     pub(crate) async fn post(&mut self, path: &'static str, body: String) -> Result<Bytes> {
-        let request = http::Request::post(path)
+        self.request(http::Method::POST, path, body).await
+    }
+
+    /// Sends a request, and returns the body of the response.
+    pub(crate) async fn request(
+        &mut self,
+        method: http::Method,
+        path: &str,
+        body: String,
+    ) -> Result<Bytes> {
+        let request = http::Request::builder()
+            .method(method)
+            .uri(path)
             .header("host", &self.authority)
             .header("content-type", "application/json")
             .body(Full::new(Bytes::from(body)))

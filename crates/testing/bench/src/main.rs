@@ -11,6 +11,7 @@
 //! bench backup real ours                                           an encrypted backup under load, and its restore
 //! bench jobs etcd-3.7 ours                                         each maintenance job under load
 //! bench large real ours                                            much data, many connections and leases
+//! bench wide ours                                                  every call, format, proxy and tool, at two sizes
 //! bench rate-limit ours                                            a client beside one that exceeds its rate limit
 //! ```
 //!
@@ -27,7 +28,8 @@
 //! - [`backup`]: the size and cost of an encrypted backup of [`pods`], and the time of its restore;
 //! - [`jobs`]: the time of each maintenance job, and its pauses beside those of a [`control`];
 //! - [`large`]: each kind of background work in a large cluster;
-//! - [`rate_limit`]: what a refused client costs another. These five measure [`steady_puts`].
+//! - [`rate_limit`]: what a refused client costs another. These five measure [`steady_puts`];
+//! - [`wide`]: a short run of each kind of work, to find the kinds that cost more than with etcd.
 //!
 //! A workload runs on one thread, so that on a machine with two cores the server has a core to itself.
 
@@ -55,6 +57,7 @@ mod report;
 mod rows;
 mod socket;
 mod steady_puts;
+mod wide;
 mod workload;
 
 use std::path::Path;
@@ -104,6 +107,8 @@ enum Command {
     Large(large::Arguments),
     /// The latency of a client beside one that far exceeds its rate limit.
     RateLimit(rate_limit::Arguments),
+    /// CPU time and memory of every call, output format, proxy and tool, as ratios to etcd, worst first.
+    Wide(wide::Arguments),
 }
 
 /// A workload on one server.
@@ -210,6 +215,7 @@ fn run(command: Command) -> Result<()> {
         Command::DegradedCheck(arguments) => return degraded::check(&arguments),
         Command::DegradedBlame(arguments) => return degraded::blame(&arguments),
         Command::RateLimit(arguments) => return rate_limit::run(&arguments),
+        Command::Wide(arguments) => return wide::run(&arguments),
         Command::Memory(arguments) => return memory::run(&arguments),
         Command::Defrag(arguments) => return defrag::run(&arguments),
         Command::Backup(arguments) => return backup::run(&arguments),

@@ -1,5 +1,6 @@
 //! CPU time, memory and disk writes of the servers' processes, from `/proc`.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -156,10 +157,44 @@ pub(crate) fn raise_descriptor_limit() -> Result<()> {
         .context("raise the limit of file descriptors")
 }
 
-/// Fields 14 and 15 of `/proc/PID/stat`; the second field is a name in brackets that may hold anything.
+/// The CPU time of each thread of a process, which the kernel counts in nanoseconds.
+#[derive(Debug)]
+pub(crate) struct ThreadTimes(BTreeMap<PathBuf, u64>);
+
+impl ThreadTimes {
+    pub(crate) fn of(pid: u32) -> Result<Self> {
+        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).context("list threads")?;
+        // A thread that has just ended has no file.
+        let times = threads.filter_map(|thread| {
+            let path = thread.ok()?.path().join("schedstat");
+            let nanos = std::fs::read_to_string(&path).ok()?.split(' ').next()?.parse().ok()?;
+            Some((path, nanos))
+        });
+        Ok(Self(times.collect()))
+    }
+
+    /// Returns the seconds that the threads have used since `earlier`. Threads that have ended in between are missing.
+    pub(crate) fn seconds_since(&self, earlier: &Self) -> f64 {
+        let used = self.0.iter().map(|(thread, now)| now - earlier.0.get(thread).unwrap_or(&0));
+        used.sum::<u64>() as f64 / 1e9
+    }
+}
+
+/// The CPU time of all children that this process has waited for.
+pub(crate) fn children_seconds() -> Result<f64> {
+    let stat = std::fs::read_to_string("/proc/self/stat").context("read /proc/self/stat")?;
+    let ticks = two_fields(&stat, 16).context("parse /proc/self/stat")?;
+    Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
+}
+
 fn cpu_ticks(stat: &str) -> Option<u64> {
+    two_fields(stat, 14)
+}
+
+/// Adds a field of `/proc/PID/stat` to the next. The second field is a name in brackets that may hold anything.
+fn two_fields(stat: &str, number: usize) -> Option<u64> {
     let after_name = stat.get(stat.rfind(')')? + 1..)?;
-    let mut fields = after_name.split_whitespace().skip(11);
+    let mut fields = after_name.split_whitespace().skip(number - 3);
     let user: u64 = fields.next()?.parse().ok()?;
     let system: u64 = fields.next()?.parse().ok()?;
     Some(user + system)

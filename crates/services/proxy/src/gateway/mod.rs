@@ -11,6 +11,7 @@
 //!
 //! Upstream: `server/proxy/tcpproxy` (3.6.16). Differs: a dial is given up after [`DIAL_LIMIT`].
 
+mod copy;
 mod pick;
 
 use std::collections::BTreeSet;
@@ -212,7 +213,7 @@ impl Shared {
 }
 
 /// Connects a client to an endpoint, and copies bytes until both sides have closed.
-async fn serve(shared: Arc<Shared>, mut client: Socket) {
+async fn serve(shared: Arc<Shared>, client: Socket) {
     loop {
         let Some(index) = shared.with_table(|table| table.pick(&shared.targets, pick::random()))
         else {
@@ -220,9 +221,9 @@ async fn serve(shared: Arc<Shared>, mut client: Socket) {
         };
         let Some(target) = shared.targets.get(index) else { return };
         match dial(target).await {
-            Ok(mut member) => {
+            Ok(member) => {
                 // Errors are ignored: client and member both see the connection end.
-                let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
+                let _ = copy::both_ways(client, member).await;
                 return;
             }
             Err(error) => {

@@ -19,13 +19,12 @@ use std::sync::Arc;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
-use tonic::metadata::{Ascii, MetadataValue};
 
-use super::connections::StreamClient;
+use super::connections::SharedStream;
 use super::watcher::Watcher;
 use super::{Range, WatchGroups, is_token_refusal};
 
-/// Messages to a group.
+/// Messages to a group. The contents are boxed, because even an empty channel has room for 32 messages.
 #[derive(Debug)]
 pub(super) enum Input {
     /// A new watcher.
@@ -33,7 +32,7 @@ pub(super) enum Input {
     /// The watcher with this number is no longer wanted. The sender, if there is one, gets the header of its last response.
     Left(u64, Option<oneshot::Sender<ResponseHeader>>),
     /// A response or an error from the broadcast with this number.
-    Responded(u64, client::Result<WatchResponse>),
+    Responded(u64, Box<client::Result<WatchResponse>>),
     /// The broadcast with this number has ended.
     Ended(u64),
 }
@@ -100,7 +99,8 @@ impl Group {
     /// Runs until there are no watchers left.
     pub(super) async fn run(mut self, mut inbox: mpsc::Receiver<Input>) {
         while let Some(input) = inbox.recv().await {
-            self.handle(input).await;
+            // Boxed, so that an idle group is small.
+            Box::pin(self.handle(input)).await;
             self.publish_sharing();
             if self.broadcasts.is_empty() && inbox.is_empty() {
                 break;
@@ -123,7 +123,7 @@ impl Group {
                 };
                 // Taken out of the list, so that `handle_response` can borrow the group.
                 let broadcast = self.broadcasts.swap_remove(at);
-                if let Some(broadcast) = self.handle_response(broadcast, outcome).await {
+                if let Some(broadcast) = self.handle_response(broadcast, *outcome).await {
                     self.keep(broadcast);
                 }
             }
@@ -154,7 +154,7 @@ impl Group {
 
     /// Starts a broadcast for a watcher, with the token of its user.
     fn begin(&mut self, watcher: Watcher) {
-        let (connection, token) = (self.watch_groups.connections.get(), watcher.token.clone());
+        let stream = self.watch_groups.connections.stream(watcher.token.clone());
         self.last_number += 1;
         let number = self.last_number;
         let request = WatchCreateRequest {
@@ -165,8 +165,7 @@ impl Group {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        let pump = tokio::spawn(pump(connection, token, request, number, self.inputs.clone()))
-            .abort_handle();
+        let pump = tokio::spawn(pump(stream, request, number, self.inputs.clone())).abort_handle();
         self.broadcasts.push(Broadcast {
             number,
             start_revision: watcher.start_revision,
@@ -288,32 +287,29 @@ async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i
     }
 }
 
-/// Runs a watch of the cluster and sends its responses to the group. It has a gRPC stream of its own, so other
-/// watches cannot delay it, and it ends as soon as the last watcher has left.
+/// Runs a watch of the cluster and sends its responses to the group. A slow group delays no other watch of the stream, because
+/// `client::Watch` has a queue of its own.
 async fn pump(
-    connection: client::Result<Arc<StreamClient>>,
-    token: Option<MetadataValue<Ascii>>,
+    stream: client::Result<Arc<SharedStream>>,
     request: WatchCreateRequest,
     number: u64,
     inputs: mpsc::Sender<Input>,
 ) {
-    let watch = match &connection {
-        Ok(connection) => {
-            connection.client.clone().with_token(token).watcher().watch(request).await
-        }
+    let watch = match &stream {
+        Ok(stream) => stream.watcher.watch(request).await,
         Err(error) => Err(error.clone()),
     };
     match watch {
         Ok(mut watch) => {
             while let Some(outcome) = watch.next().await {
                 let is_last = outcome.as_ref().is_ok_and(|response| response.canceled);
-                if inputs.send(Input::Responded(number, outcome)).await.is_err() || is_last {
+                if inputs.send(Input::Responded(number, outcome.into())).await.is_err() || is_last {
                     break;
                 }
             }
         }
         Err(error) => {
-            let _ = inputs.send(Input::Responded(number, Err(error))).await;
+            let _ = inputs.send(Input::Responded(number, Box::new(Err(error)))).await;
         }
     }
     // Fails only if the group has ended.

@@ -13,7 +13,7 @@ fn in_seconds(seconds: u64) -> Expiry {
 /// Returns the response that a client gets.
 fn text(result: Result<impl std::ops::Deref<Target = Event>, Error>) -> String {
     match result {
-        Ok(event) => serde_json::to_string(&event.below(KEYS)).unwrap(),
+        Ok(event) => serde_json::to_string(&Event::clone(&event).below(KEYS)).unwrap(),
         Err(error) => serde_json::to_string(&error.below(KEYS)).unwrap(),
     }
 }

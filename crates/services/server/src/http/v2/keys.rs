@@ -95,25 +95,25 @@ async fn execute(api: Api<'_>, key: &str, request: Request) -> Result<Response, 
         Some(over_v3) => over_v3.execute(&request).await?,
         None => api.execute(request).await?,
     };
-    let answer = move || respond(api, &event, &method, is_terse);
+    let answer = move || respond(api, Arc::unwrap_or_clone(event), &method, is_terse);
     Ok(if is_recursive { run_long(answer) } else { answer() })
 }
 
 /// Returns the response with an event. `is_terse`: the client wants no values after a write.
-fn respond(api: Api<'_>, event: &Event, method: &Method, is_terse: bool) -> Response {
+fn respond(api: Api<'_>, event: Event, method: &Method, is_terse: bool) -> Response {
     let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
     let mut shown = event.below(KEYS);
     if let Some(node) = shown.node.as_ref().filter(|_| method == Method::POST) {
         api.audited.details().text("created_key", &node.key);
     }
     let is_put = matches!(
-        event.action,
+        shown.action,
         Action::Set | Action::CompareAndSwap | Action::Create | Action::Update
     );
     if is_terse && is_put {
         shown = Event { node: None, prev_node: None, ..shown };
     }
-    api.with_indexes(json_line(status, &shown), event.store_index)
+    api.with_indexes(json_line(status, &shown), shown.store_index)
 }
 
 /// Checks the parameters in etcd's order, which decides about the error if several are wrong.

@@ -75,7 +75,7 @@ pub(super) fn respond<E: Borrow<Event> + Send + 'static>(
         async move { watcher.is_allowed().await }
     });
     let lines = events.take_until(api.server.health.quarantined.wait_for(true)).map(|event| {
-        let line = to_go_json(&event.borrow().below(KEYS)) + "\n";
+        let line = to_go_json(&Event::clone(event.borrow()).below(KEYS)) + "\n";
         Ok::<_, Infallible>(Bytes::from(line))
     });
     let mut response = Response::new(Body::from_stream(lines));
