@@ -44,6 +44,6 @@ def browser(admin: Admin) -> None:
 
     findings = retry(lambda: show("NOSPACE")).split("<article")[1:]
     (full,) = [finding.partition("</article>")[0] for finding in findings if "quota" in finding.partition("</article>")[0]]
-    for command in re.findall(r"<code>(.*?)</code>", full):
+    for command in re.findall(r"<code[^>]*>(.*?)</code>", full):
         admin.run(f". ~/etcdctl.env; {command.replace('&amp;', '&')}")
     admin.etcdctl("put key value")

@@ -78,7 +78,10 @@ def adoption(admin: Admin) -> None:
 
 
 def adoption_of_another_layout(admin: Admin) -> None:
-    """The members run as root, with their settings in a drop-in and a relative data directory. The run is killed once."""
+    """The members run as root, with their settings in a drop-in and a relative data directory. The run is killed once.
+
+    Another service requires each member, and must keep running.
+    """
     admin.reader.follow(pages.load("docs/start/cfssl-cluster.md"))
     preparation, inventory, *_ = pages.load(ADOPT).blocks
     follow(admin, [preparation, inventory])
@@ -87,7 +90,8 @@ def adoption_of_another_layout(admin: Admin) -> None:
             mkdir /srv/db /etc/systemd/system/etcd.service.d; mv /var/lib/etcd/default /srv/db/data; chown -R root: /srv/db
             sed -i 's|/var/lib/etcd/default|data|; /^User=/d; s/--auto-compaction-retention 1h//' /etc/systemd/system/etcd.service
             printf '[Service]\\nWorkingDirectory=/srv/db\\nEnvironment=ETCD_MAX_TXN_OPS=321\\n' >/etc/systemd/system/etcd.service.d/own.conf
-            systemctl daemon-reload; systemctl start etcd""")
+            printf '[Unit]\\nRequires=etcd.service\\n[Service]\\nExecStart=sleep infinity\\n' >/etc/systemd/system/client.service
+            systemctl daemon-reload; systemctl start etcd client""")
     cluster.wait_until_healthy(admin.network)
     with admin.changing_nothing():
         listed = "{'auto-compaction-retention': '0', 'data-dir': '/srv/db/data', 'max-txn-ops': '321'}"
@@ -99,6 +103,8 @@ def adoption_of_another_layout(admin: Admin) -> None:
         admin.play("apply -e retcd_adopt=true")
     admin.check_second_run()
     admin.check_setting("max-txn-ops", 321)
+    for name in MEMBERS:
+        admin.network[name].run("systemctl is-active client")
     retry(lambda: admin.etcdctl("member list | diff /run/members -"))
 
 

@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 from pathlib import Path
+from urllib.error import URLError
 from urllib.request import ProxyHandler, build_opener
 
 from cluster import METRICS_PORT, Cluster, eventually, launcher
@@ -31,14 +32,18 @@ def start(cluster: Cluster) -> None:
     Path("prometheus.yml").write_text(json.dumps(settings))
     program = shutil.which("prometheus")
     assert program, "prometheus is not in PATH. `.ci/run alerts` unpacks it into target/prometheus"
-    launcher.start_server("Prometheus", [program, "--config.file=prometheus.yml", f"--web.listen-address={ADDRESS}"])
+    flags = ["--config.file=prometheus.yml", "--storage.tsdb.path=prometheus", f"--web.listen-address={ADDRESS}"]
+    launcher.start_server("Prometheus", [program, *flags])
     eventually(lambda: require(len(get("query?query=up==1")["result"]) == len(targets), "not all members are scraped"))
     expect(None)
 
 
 def get(path: str) -> dict:
-    with build_opener(ProxyHandler({})).open(f"http://{ADDRESS}/api/v1/{path}", timeout=30) as response:
-        return json.load(response)["data"]
+    try:
+        with build_opener(ProxyHandler({})).open(f"http://{ADDRESS}/api/v1/{path}", timeout=30) as response:
+            return json.load(response)["data"]
+    except URLError as error:
+        raise AssertionError(f"Prometheus is not ready: {error}") from error
 
 
 def require(condition: bool, complaint: str) -> None:

@@ -522,6 +522,8 @@ def member_cut_off(cluster):
 def leader_loses_large_packets(cluster: Cluster) -> None:
     """The leader keeps leading, and its writes time out."""
     ports = [f"to-{member.name}" for member in (cluster.b, cluster.c)]
+    # A packet that the device would split passes any MTU.
+    cluster.a.ip("link set eth0 gso_max_segs 1")
     for port in ports:
         run("ip", "link", "set", port, "mtu", "1000")
     put = [cluster.ours / "etcdctl", "--endpoints", cluster.a.url, *cluster.flags, "--command-timeout=1s", "put", "key", "x" * 5000]

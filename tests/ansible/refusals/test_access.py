@@ -1,5 +1,6 @@
 """The users and roles that a run leaves in a real member."""
 
+import base64
 import os
 import socket
 import subprocess
@@ -34,10 +35,10 @@ class Access(Case):
             self.changes_left -= 1
         return machine.run("etcdctl", f"--endpoints={self.url}", "--command-timeout=60s", *words, variables={"PATH": os.environ["PATH"]})
 
-    def apply(self, may_end=True, **entries):
+    def apply(self, may_end=True, written=None, **entries):
         """Returns the warnings."""
         applications = [{"name": name, "read": [], "readwrite": [], "roles": []} | entry for name, entry in entries.items()]
-        params = {"enable": False, "root_user": "admin", "may_end": may_end, "applications": applications}
+        params = {"enable": False, "root_user": "admin", "may_end": may_end, "written": written or {}, "applications": applications}
         module = mock.Mock(params=params, check_mode=False)
         access.grant(module)
         return " ".join(call.args[0] for call in module.warn.call_args_list)
@@ -47,6 +48,9 @@ class Access(Case):
         ask = machine.Etcdctl().json
         users = {name: set(ask("user", "get", name).get("roles", [])) for name in ask("user", "list").get("users", [])}
         return users, {role for role in ask("role", "list").get("roles", []) if not role.startswith(machine.MARK)}
+
+    def prefixes(self, role):
+        return [base64.b64decode(row["key"]) for row in machine.Etcdctl().json("role", "get", role).get("perm", [])]
 
     def by_hand(self, *lines):
         for line in lines:
@@ -66,6 +70,23 @@ class Access(Case):
         self.assertIn("shop", self.state()[0])
         self.assertIn("ends the access of shop", self.apply())
         self.assertEqual(self.state()[0], {"admin": {"admin", "root"}})
+
+    def test_entry_that_is_still_in_a_file_keeps_its_access(self):
+        self.apply(shop={"read": ["/shop/"]})
+        with self.refusing("still in etcd.yml, line 7"):
+            self.apply(written={"shop": "etcd.yml, line 7"}, other={"read": ["/other/"]})
+        self.assertEqual(self.state()[0], {"shop": {"shop"}, "other": {"other"}})
+
+    def test_role_from_before_the_entry_keeps_its_permissions(self):
+        self.by_hand("user add app --no-password", "role add app", "user grant-role app app")
+        self.by_hand("role grant-permission app --prefix read /a/")
+        for entry in [{"roles": ["app"]}, {"read": ["/a/", "/b/"]}]:
+            with self.refusing("other permissions than the entry"):
+                self.apply(app=entry)
+        self.assertEqual(self.prefixes("app"), [b"/a/"])
+        self.apply(app={"read": ["/a/"]})
+        self.apply(app={"read": ["/b/"]})
+        self.assertEqual(self.prefixes("app"), [b"/b/"])
 
     def test_role_of_a_deleted_entry_ends_for_other_entries_too(self):
         self.apply(shop={"read": ["/shop/"]}, bob={"roles": ["shop"]})
@@ -87,8 +108,8 @@ class Access(Case):
     def test_user_who_is_locked_out_stays_so(self):
         self.apply(alice={"roles": ["root"]})
         self.by_hand("user delete alice")
-        self.assertIn("alice is locked out", self.apply(alice={"roles": ["root"]}))
-        self.assertEqual(self.state()[0], {})
+        self.assertIn("alice is locked out", self.apply(alice={"roles": ["root"], "read": ["/a/"]}))
+        self.assertEqual((self.state()[0], self.prefixes("alice")), ({}, [b"/a/"]))
 
     def test_run_continues_after_any_interruption(self):
         for entries, expected in [({"bob": {"read": ["/a/"], "roles": ["root"]}}, ({"bob": {"bob", "root"}}, {"bob"})), ({}, ({}, set()))]:

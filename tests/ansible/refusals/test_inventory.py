@@ -9,7 +9,7 @@ from unittest import mock
 
 from ansible_collections.retcd.cluster.plugins.action import secrets as secrets_action
 from ansible_collections.retcd.cluster.plugins.action import send
-from ansible_collections.retcd.cluster.plugins.plugin_utils import lock, manual, review
+from ansible_collections.retcd.cluster.plugins.plugin_utils import lock, manual, review, written
 
 from .cluster import Cluster
 
@@ -79,11 +79,18 @@ class Inventory(Cluster):
     def test_repeated_key_is_refused(self):
         sources = [str(self.put("hosts", "[etcd]\nm1 retcd_name=a"))]
         self.put("group_vars/web.yml", "port: 80\nport: !vault x")
-        review.check_repeated_keys(sources)
-        for text in ["retcd_applications: []\nretcd_applications: []", "etcd:\n  vars: {retcd_timeout: 9}\n  vars: {a: b}"]:
+        written.entries(sources)
+        no_dash = "retcd_applications:\n  - name: a\n    roles: [root]\n    name: b"
+        for text in ["retcd_applications: []\nretcd_applications: []", "etcd:\n  vars: {retcd_timeout: 9}\n  vars: {a: b}", no_dash]:
             self.put("group_vars/etcd.yml", text)
             with self.refusing("a second time"):
-                review.check_repeated_keys(sources)
+                written.entries(sources)
+
+    def test_entries_of_all_files_are_found(self):
+        source = self.put("etcd.yml", "etcd:\n  vars:\n    retcd_applications:\n      - name: a")
+        other = self.put("group_vars/etcd.yml", "retcd_applications: [{name: b}]\nusers: [{name: c}]")
+        self.put("group_vars/etcd.yml.bak", "retcd_applications: [{name: d}]")
+        self.assertEqual(written.entries([str(source)]), {"a": f"{source}, line 4", "b": f"{other}, line 1"})
 
     def test_group_vars_beside_an_importing_playbook_get_a_warning(self):
         playbooks = [str(self.put("site.yml"))]

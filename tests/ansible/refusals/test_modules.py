@@ -112,6 +112,11 @@ class Modules(Case):
             with self.refusing(text):
                 install.install_rpm(Path("retcd.rpm"))
 
+    def test_deb_for_another_architecture_fails_its_trial(self):
+        self.stub(install, "run", side_effect=["retcd", "", "arm64", "amd64"])
+        with self.refusing("is for arm64"):
+            install.try_package(Path("retcd.deb"))
+
     def test_wrong_archive_replaces_no_program(self):
         self.stub(install, "Path", new=lambda path: self.directory / Path(path).name)
         self.stub(install, "run", return_value="etcd Version: 3.5.0")

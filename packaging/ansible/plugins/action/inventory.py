@@ -5,7 +5,7 @@ from __future__ import annotations
 from ansible import constants, context
 
 from ..module_utils.machine import Result
-from ..plugin_utils import lock, review, settings
+from ..plugin_utils import lock, review, settings, written
 from ..plugin_utils.action import Action
 from ..plugin_utils.inventory import Host
 from ..plugin_utils.secrets import Secrets
@@ -16,7 +16,7 @@ NO_FILES = ["", "default", "stdout", "stderr", "systemd/journal", "/dev/stdout",
 class ActionModule(Action):
     def act(self, task_vars: Result) -> Result:
         hosts = self.hosts(task_vars)
-        review.check_repeated_keys(task_vars["ansible_inventory_sources"])
+        entries = written.entries(task_vars["ansible_inventory_sources"])
         secrets = Secrets(hosts[0].options)
         if not self._task.check_mode:
             lock.acquire(secrets.pki, str(secrets.state.get("id", "")))
@@ -25,7 +25,7 @@ class ActionModule(Action):
         unread = review.find_unread(list(context.CLIARGS.get("args", [])), task_vars["ansible_inventory_sources"])
         for warning in [*unread, *review.check_place(secrets, sources), *review.check_hosts(hosts, secrets), *secrets.check()]:
             self.warn(warning)
-        return {"changed": False, "hosts": [describe(host) for host in hosts]}
+        return {"changed": False, "hosts": [describe(host) for host in hosts], "written_entries": entries}
 
 
 def describe(host: Host) -> Result:

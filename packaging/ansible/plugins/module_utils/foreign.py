@@ -43,7 +43,9 @@ def describe(pid: int, etcdctl: Etcdctl, process: Path = Path("/proc")) -> Resul
 def retire(directories: list[str]) -> None:
     """Stops the member, renames its unit and settings, and gives its data to the user etcd."""
     unit = Path(machine.service()["FragmentPath"])
-    run("systemctl", "disable", "--now", "etcd")
+    # A plain stop would also stop the units with Requires=etcd.service, and nothing would start those again.
+    run("systemctl", "stop", "--job-mode=ignore-requirements", "etcd")
+    run("systemctl", "disable", "etcd")
     for directory in directories:
         run("chown", "-R", "etcd:", f"{directory}/")
     # These would hide the programs of a deb or an rpm.

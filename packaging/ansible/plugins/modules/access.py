@@ -27,6 +27,7 @@ options:
   enable: {type: bool, default: false, description: Turns on authentication.}
   root_user: {type: str, default: root, description: The user in the members' certificates for the role C(root).}
   may_end: {type: bool, default: false, description: Allows deleting the users of missing entries.}
+  written: {type: dict, default: {}, description: The place of each entry in the inventory's files. Such an entry is not deleted.}
   applications: {type: list, elements: dict, default: [], description: As in C(retcd_applications).}
 author: The retcd authors
 """
@@ -87,6 +88,12 @@ def end_access(changes: Changes, params: Result, users: dict[str, list[str]], ro
         rights = [repr(base64.b64decode(row["key"]))[1:] for row in roles.get(name, [])]
         rights += [f"the role {role}" for role in users.get(name, []) if role != name]
         access = f"the access of {name} ({', '.join(rights)})"
+        if name in params["written"]:
+            changes.mistakes.append(
+                f"The inventory would end {access}, but its entry is still in {params['written'][name]}. Ansible uses only one "
+                "retcd_applications, and another has replaced that list. Move the entry to the other list, or delete it."
+            )
+            continue
         if not params["may_end"]:
             changes.mistakes.append(
                 f"The inventory would end {access}, but it has no retcd_applications, or this run has retcd_accept_pki. Add the entry. "
@@ -131,12 +138,19 @@ def plan_entry(changes: Changes, entry: Result, held: list[str] | None, roles: d
             f"entry's roles. Otherwise run: etcdctl user revoke-role {name} {unlisted[0]}"
         )
         return False
+    if is_new and permissions and change_permissions(entry, permissions):
+        changes.mistakes.append(
+            f"{name} was left as it is, because the cluster has a role {name} with other permissions than the entry. See them with "
+            f"`etcdctl role get {name}`. Write the same into the entry and apply that first, or choose another name."
+        )
+        return False
     if is_new:
         changes.commands.append(["role", "add", MARK + name])
     changes.commands += [["user", "revoke-role", "--", name, role] for role in unlisted]
     if permissions is not None and (held is None or (permissions and name not in held)):
-        remedy = f"To let it back in, run `etcdctl role delete {name}`, and this playbook."
-        changes.warnings.append(f"{name} is locked out, and stays so. {remedy}")
+        changes.warnings.append(f"{name} is locked out, and stays so. To let it back in, see docs/tasks/lock-out-user.md.")
+        # Other users may have its role.
+        changes.commands += change_permissions(entry, permissions)
         return False
     if held is None:
         changes.commands.append(["user", "add", name, "--no-password"])
@@ -173,6 +187,7 @@ if __name__ == "__main__":
         "enable": {"type": "bool", "default": False},
         "root_user": {"type": "str", "default": "root"},
         "may_end": {"type": "bool", "default": False},
+        "written": {"type": "dict", "default": {}},
         "applications": {"type": "list", "elements": "dict", "default": []},
     }
     run_module(ARGUMENTS, grant)

@@ -61,6 +61,9 @@ def try_package(path: Path) -> None:
     if path.suffix == ".deb":
         check_deb_name(path)
         run("dpkg-deb", "--contents", path)
+        built_for, own = run("dpkg-deb", "--field", path, "Architecture").strip(), run("dpkg", "--print-architecture").strip()
+        if built_for not in (own, "all"):
+            raise Refusal(f"{path.name} is for {built_for}, and this machine is {own}.")
     elif path.suffix == ".rpm":
         check_rpm_name(path)
         run("rpm", "--upgrade", "--oldpackage", "--replacepkgs", "--test", path)

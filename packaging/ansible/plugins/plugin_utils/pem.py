@@ -37,7 +37,10 @@ def has_host(chain: str, host: str) -> bool:
 
 def is_crl(content: bytes) -> bool:
     try:
-        (x509.load_pem_x509_crl if b"-----BEGIN" in content else x509.load_der_x509_crl)(content)
+        if b"-----BEGIN" not in content:
+            x509.load_der_x509_crl(content)
+        for rest in content.split(b"-----BEGIN")[1:]:
+            x509.load_pem_x509_crl(b"-----BEGIN" + rest)
     except ValueError as error:
         # A file in DER may have several lists.
         return "ExtraData" in str(error)

@@ -8,8 +8,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-import yaml
-
 from ..module_utils.machine import Refusal, read
 from . import settings
 from .inventory import Host
@@ -55,34 +53,6 @@ def find_unread(playbooks: list[str], sources: list[str]) -> Iterator[str]:
         for path in sorted([*directory.glob("group_vars/**/*"), *directory.glob("host_vars/**/*")]):
             if path.is_file() and re.search(rb"(?m)^retcd_", read(path)):
                 yield f"{path} has no effect on an imported playbook. Move it beside the inventory."
-
-
-def check_repeated_keys(sources: list[str]) -> None:
-    """Of two equal keys, Ansible takes the last. A second retcd_applications would then end the access of all entries of the first."""
-    for source in map(Path, sources):
-        directory = source if source.is_dir() else source.parent
-        own = source.rglob("*.y*ml") if source.is_dir() else [source]
-        for path in sorted({*own, *directory.glob("group_vars/**/*"), *directory.glob("host_vars/**/*")}):
-            try:
-                root = yaml.compose(path.read_bytes()) if path.is_file() else None
-            except yaml.YAMLError:
-                # Ansible reads other formats too.
-                continue
-            for key, line in find_repeated(root):
-                raise Refusal(f"{path} has the key {key} a second time, in line {line}. Only the last would count, so join the two.")
-
-
-def find_repeated(node: yaml.Node | None) -> Iterator[tuple[str, int]]:
-    """Yields the repeated keys that have a variable of the collection at or below them."""
-    if not isinstance(node, yaml.MappingNode):
-        return
-    seen: dict[str, yaml.Node] = {}
-    for key, value in node.value:
-        name = str(key.value)
-        if name in seen and name != "<<" and "retcd_" in f"{name} {seen[name]} {value}":
-            yield name, key.start_mark.line + 1
-        seen[name] = value
-        yield from find_repeated(value)
 
 
 def check_place(secrets: Secrets, sources: list[str]) -> list[str]:

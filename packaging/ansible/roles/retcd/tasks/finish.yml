@@ -8,6 +8,7 @@
         enable: "{{ __retcd_plan.is_setup }}"
         root_user: "{{ __retcd_plan.root_user }}"
         may_end: "{{ __retcd_plan.may_end_access }}"
+        written: "{{ __retcd_inventory.written_entries }}"
         applications: "{{ __retcd_plan.applications }}"
 
     - name: Take a backup, and read it back

@@ -11,7 +11,7 @@
       retcd.cluster.install:
         path: /var/cache/retcd/{{ __retcd_host.package | basename }}
         only_try: true
-      when: not __retcd_host.is_configured
+      when: __retcd_host.needs_package and not __retcd_host.is_configured
 
     - name: Check the backup store
       retcd.cluster.send:
