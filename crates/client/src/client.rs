@@ -614,7 +614,7 @@ impl Client {
         if let Some(target) = target {
             observer(&FailedAttempt {
                 target: &target,
-                connection: connection.map(|connection| connection.addresses.clone()),
+                connection: connection.map(|connection| (*connection.addresses).clone()),
                 is_secure: connection.is_some_and(|connection| connection.is_secure),
                 attempt,
                 error: error.grpc_text(),

@@ -95,7 +95,7 @@ pub(crate) struct Dialing {
 #[derive(Clone, Debug)]
 pub(crate) struct UsedConnection {
     /// Remote and local address.
-    pub(crate) addresses: (String, String),
+    pub(crate) addresses: Arc<(String, String)>,
     pub(crate) is_secure: bool,
 }
 
@@ -198,7 +198,7 @@ impl Transport {
             *request.uri_mut() = uri(scheme, ready.authority.clone(), path.clone());
             if let Some(slot) = &slot {
                 // Set once: a call that moves to a second connection reports the first.
-                let addresses = (ready.peer.clone(), ready.local.clone());
+                let addresses = Arc::clone(&ready.addresses);
                 let _ = slot.set(UsedConnection { addresses, is_secure: ready.is_secure });
             }
             // The flag guards no other data.
@@ -281,8 +281,8 @@ struct Slot {
 struct Ready {
     sender: SendRequest<Body>,
     authority: Authority,
-    peer: String,
-    local: String,
+    /// Remote and local address.
+    addresses: Arc<(String, String)>,
     is_secure: bool,
     /// Whether a call has used this connection.
     was_used: Arc<AtomicBool>,
@@ -409,9 +409,9 @@ async fn dial(endpoint: &Endpoint, dialing: &Dialing) -> Result<(Ready, Driver),
             let (sender, connection, is_secure) =
                 handshake(stream, &host_of_socket(path), endpoint, dialing).await?;
             let (authority, (was_used, streams_max)) = (endpoint.authority(), Default::default());
-            let (peer, local) = (name, "@".to_owned());
+            let addresses = Arc::new((name, "@".to_owned()));
             Ok((
-                Ready { sender, authority, peer, local, is_secure, was_used, streams_max },
+                Ready { sender, authority, addresses, is_secure, was_used, streams_max },
                 connection,
             ))
         }
@@ -432,7 +432,8 @@ async fn dial_tcp(
     dial::socket::set_up(&stream);
     let (sender, connection, is_secure) = handshake(stream.into(), host, endpoint, dialing).await?;
     let (authority, (was_used, streams_max)) = (endpoint.authority(), Default::default());
-    Ok((Ready { sender, authority, peer, local, is_secure, was_used, streams_max }, connection))
+    let addresses = Arc::new((peer, local));
+    Ok((Ready { sender, authority, addresses, is_secure, was_used, streams_max }, connection))
 }
 
 /// The host that a server's certificate must name if the connection is a Unix socket: the name of its file without a port, as in etcd.

@@ -38,7 +38,7 @@ pub fn run(args: &[String]) -> ExitCode {
     log::install_default(log::Level::Info);
     log::build();
     tracing::info!(args = ?args, "Running: ");
-    let runtime = match crate::runtime("proxy", 0) {
+    let runtime = match crate::runtime("proxy") {
         Ok(runtime) => runtime,
         Err(error) => {
             print_stderr(&format!("{error}\n"));

@@ -38,7 +38,7 @@ pub fn run(args: &[String]) -> ExitCode {
 
 /// Runs the proxy. Returns only if it cannot start.
 fn serve(values: &Flags, mut options: Options) -> anyhow::Result<!> {
-    let runtime = crate::runtime("proxy", 0)?;
+    let runtime = crate::runtime("proxy")?;
     runtime.block_on(async {
         let found = gateway::discover(values).await.map_err(anyhow::Error::msg)?;
         if !found.is_empty() {

@@ -18,15 +18,15 @@ use std::num::NonZero;
 /// Each worker keeps freed memory for itself, which `--memory-limit` does not count.
 const WORKER_THREADS_MAX: usize = 8;
 
-/// Starts the threads that serve clients. It leaves `spare_cores` to other threads, unless `TOKIO_WORKER_THREADS` sets their number.
+/// Starts the threads that serve clients. It leaves one core to other threads, unless `TOKIO_WORKER_THREADS` sets their number.
 ///
 /// # Errors
 /// The process is out of descriptors or cannot start threads, or the variable is invalid.
-pub fn runtime(thread_name: &str, spare_cores: usize) -> io::Result<tokio::runtime::Runtime> {
+pub fn runtime(thread_name: &str) -> io::Result<tokio::runtime::Runtime> {
     threads::check()?;
     let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
     let threads = match std::env::var("TOKIO_WORKER_THREADS").unwrap_or_default().as_str() {
-        "" => cores.saturating_sub(spare_cores).clamp(1, WORKER_THREADS_MAX),
+        "" => (cores - 1).clamp(1, WORKER_THREADS_MAX),
         text => text
             .parse()
             .map(NonZero::get)

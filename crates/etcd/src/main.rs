@@ -254,7 +254,7 @@ fn serve(
     }
     let discovery = discovery.filter(|_| !knows_members);
     // The node loop gets a core: one more worker would displace it, which costs a fifth of the CPU time of a small request.
-    let runtime = etcd_program::runtime("rpc", 1).map_err(|error| Failure::Start(error.into()))?;
+    let runtime = etcd_program::runtime("rpc").map_err(|error| Failure::Start(error.into()))?;
     let ended = runtime.block_on(async {
         // One listener for the whole start: a signal between two would be lost.
         let mut signals = StopSignals::listen().map_err(|error| Failure::Start(error.into()))?;

@@ -40,6 +40,7 @@ fn push_quoted(text: &mut String, c: char) {
     match c {
         '"' => text.push_str("\\\""),
         '\\' => text.push_str("\\\\"),
+        ' '..='~' => text.push(c),
         '\x07' => text.push_str("\\a"),
         '\x08' => text.push_str("\\b"),
         '\x0c' => text.push_str("\\f"),

@@ -13,9 +13,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::Client;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use proto::etcdserverpb::RangeRequest;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::AbortHandle;
 use tokio::time::sleep;
 use tonic::Code;
 
@@ -101,14 +102,13 @@ async fn probe(client: &Client, key: &Bytes) -> bool {
         count_only: true,
         ..RangeRequest::default()
     };
-    let mut attempts = JoinSet::new();
+    let mut attempts = FuturesUnordered::new();
     loop {
-        let (client, request) = (client.clone(), request.clone());
-        attempts.spawn(async move { client.range(request).await });
+        attempts.push(client.range(request.clone()));
         let mut resend = pin!(sleep(RESEND_AFTER));
         loop {
             let attempt = tokio::select! {
-                Some(Ok(attempt)) = attempts.join_next() => attempt,
+                Some(attempt) = attempts.next() => attempt,
                 () = &mut resend => break,
             };
             match attempt.map_err(|error| error.code()) {

@@ -92,10 +92,9 @@ impl Service {
         request: RangeRequest,
     ) -> Result<RangeResponse, Status> {
         let upstream = &self.shared.upstream;
-        let rounds = ORDERED_ROUNDS * upstream.client.endpoints().len();
         let seen = self.seen();
         let whole = self.shared.namespace.range(request);
-        for _ in 0..=rounds {
+        for attempt in 0.. {
             let mut response =
                 call!(upstream, caller, Policy::Repeatable, KvClient::range, whole.clone()).await?;
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -106,6 +105,9 @@ impl Service {
                 }
                 self.shared.namespace.strip_range(&mut response);
                 return Ok(response);
+            }
+            if attempt >= ORDERED_ROUNDS * upstream.client.endpoints().len() {
+                break;
             }
         }
         Err(Status::unknown(

@@ -294,8 +294,10 @@ impl<T: Tallied> Run<T> {
         if self.bytes.capacity() - self.bytes.len() < key.len() {
             self.bytes.reserve_exact(key.len() + self.bytes.len() / 4);
         }
+        let old_end = self.bytes.len();
         self.bytes.extend_from_slice(key);
-        self.bytes[start..].rotate_right(key.len());
+        self.bytes.copy_within(start..old_end, start + key.len());
+        self.bytes[start..][..key.len()].copy_from_slice(key);
         for end in &mut self.ends[place..] {
             *end += len;
         }

@@ -116,9 +116,10 @@ impl PeakMemory {
 
     fn sample(&self) {
         let pids = self.lock().pids.clone();
-        // A process that has exited has no sample.
+        // A process that has exited has no sample. One that has only just started still shows the name and the memory of this one.
         let kib = pids.iter().filter_map(|pid| {
-            field(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "RssAnon:")
+            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+            field(&status, "RssAnon:").filter(|_| !status.starts_with("Name:\tbench\n"))
         });
         let kib = kib.max().unwrap_or(0);
         let mut sampled = self.lock();

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::history::Span;
 use crate::commands::selection::Selection;
 use crate::output::shown;
-use crate::terminal;
+use crate::terminal::Buffered;
 
 /// Number of deletions in the summary.
 const LARGEST_MAX: usize = 5;
@@ -124,6 +124,7 @@ pub(super) struct Report {
     total: Changes,
     /// The origin of the events that are recorded next.
     pub(super) origin: Option<Origin>,
+    output: Buffered,
 }
 
 impl Report {
@@ -198,13 +199,15 @@ impl Report {
 
     fn print(&mut self, changes: &Changes) {
         if self.is_json {
-            return terminal::out_line(&gotext::escape_controls(&changes.json().to_string()));
+            return self
+                .output
+                .line(gotext::escape_controls(&changes.json().to_string()).as_bytes());
         }
         if !self.has_header {
-            terminal::out_line(&changes.header());
+            self.output.line(changes.header().as_bytes());
             self.has_header = true;
         }
-        terminal::out_line(&changes.line());
+        self.output.line(changes.line().as_bytes());
     }
 
     /// Prints the last revision and the summary. `undo` has the flags of `revert` that undo a line.
@@ -217,10 +220,11 @@ impl Report {
     ) {
         self.end_revision();
         self.end_series();
-        terminal::out_line(&match self.is_json {
+        let summary = match self.is_json {
             true => self.summary_json(span, termination).to_string(),
             false => self.summary_text(selection, span, termination, undo),
-        });
+        };
+        self.output.line(summary.as_bytes());
     }
 
     fn summary_text(

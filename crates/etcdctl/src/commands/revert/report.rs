@@ -46,6 +46,7 @@ pub(super) struct Report {
     planned_writes: u64,
     /// Writes to standard output; `None` after a failure.
     out: Option<Out>,
+    dry_run_output: terminal::Buffered,
 }
 
 type Out = fn(&[u8]) -> std::io::Result<()>;
@@ -54,14 +55,15 @@ impl Report {
     pub(super) fn new(summary: Summary, is_json: bool, is_verbose: bool) -> Self {
         let is_verbose = is_verbose || summary.settings.is_dry_run;
         let out: Option<Out> = Some(terminal::try_out);
-        Self { summary, is_json, is_verbose, progress: Progress::new(), planned_writes: 0, out }
+        let (progress, dry_run_output) = (Progress::new(), terminal::Buffered::default());
+        Self { summary, is_json, is_verbose, progress, planned_writes: 0, out, dry_run_output }
     }
 
     /// Prints a line, and returns false if standard output has failed, as after `| head`. That ends only a dry run: otherwise the
     /// keys would stay half reverted.
     fn print(&mut self, line: &str) -> bool {
         if self.summary.settings.is_dry_run {
-            terminal::out_line(line);
+            self.dry_run_output.line(line.as_bytes());
         } else if let Some(Err(error)) = self.out.map(|out| out(format!("{line}\n").as_bytes())) {
             let error = gotext::system_error(&error);
             terminal::error_line(&format!(

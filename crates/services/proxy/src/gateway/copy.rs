@@ -1,41 +1,110 @@
-//! Copies the bytes of a connection in both directions.
+//! Moves the bytes of a connection in both directions, without a copy in this process.
 //!
-//! Large responses need large buffers, or the system calls take most of the CPU time. `tokio::io::copy_bidirectional` would keep those
-//! buffers for each connection. Here, a buffer exists only until its bytes are written, so idle connections have none.
+//! `splice(2)` moves bytes from a socket into a pipe, and from there into another socket. Libraries keep two pipes for each connection,
+//! which would triple its file descriptors. Here, each thread has one pipe. Bytes that the receiver cannot take at once move from the
+//! pipe into a buffer, so the pipe is always empty for the next connection.
 
-use std::future::poll_fn;
-use std::io;
-use std::pin::pin;
-use std::task::{Poll, ready};
+use std::cell::Cell;
+use std::io::{self, PipeReader, PipeWriter, Read as _};
 
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
+use rustix::io::Errno;
+use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
+use tokio::io::{AsyncWriteExt as _, Interest};
+use tokio::net::TcpStream;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 
-const BUFFER_BYTES: usize = 256 << 10;
+/// Most bytes of one step, and so of a buffer.
+const STEP_BYTES: usize = 256 << 10;
+
+thread_local! {
+    /// A step takes the pipe, and puts it back only when it is empty again.
+    static PIPE: Cell<Option<(PipeReader, PipeWriter)>> = const { Cell::new(None) };
+}
 
 /// Returns when both sides have finished sending, or at the first error.
-pub(super) async fn both_ways(
-    client: impl AsyncRead + AsyncWrite,
-    member: impl AsyncRead + AsyncWrite,
-) -> io::Result<()> {
-    let ((from_client, to_client), (from_member, to_member)) = (split(client), split(member));
+pub(super) async fn both_ways(mut client: TcpStream, mut member: TcpStream) -> io::Result<()> {
+    let ((from_client, to_client), (from_member, to_member)) = (client.split(), member.split());
     tokio::try_join!(one_way(from_client, to_member), one_way(from_member, to_client))?;
     Ok(())
 }
 
-async fn one_way(
-    mut from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
-) -> io::Result<()> {
-    loop {
-        let received = poll_fn(|context| {
-            let mut buffer = Vec::with_capacity(BUFFER_BYTES);
-            ready!(pin!(from.read_buf(&mut buffer)).poll(context))?;
-            Poll::Ready(io::Result::Ok(buffer))
-        });
-        let bytes = received.await?;
-        if bytes.is_empty() {
-            return to.shutdown().await;
+async fn one_way(from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
+    let from = from.as_ref();
+    while let Some(rest) = from.async_io(Interest::READABLE, || step(from, to.as_ref())).await? {
+        to.write_all(&rest).await?;
+    }
+    to.shutdown().await
+}
+
+/// Moves the bytes that have arrived. Returns those that `to` cannot take now, or `None` at the end of the stream.
+fn step(from: &TcpStream, to: &TcpStream) -> io::Result<Option<Vec<u8>>> {
+    let (mut reader, writer) = PIPE.take().map_or_else(new_pipe, Ok)?;
+    let received = match splice(from, None, &writer, None, STEP_BYTES, SpliceFlags::NONBLOCK) {
+        Ok(received @ 1..) => received,
+        nothing => {
+            PIPE.set(Some((reader, writer)));
+            return Ok(nothing.map(|_| None)?);
         }
-        to.write_all(&bytes).await?;
+    };
+    let sent = match splice(&reader, None, to, None, received, SpliceFlags::NONBLOCK) {
+        Err(Errno::AGAIN) => 0,
+        sent => sent?,
+    };
+    let mut rest = vec![0; received - sent];
+    reader.read_exact(&mut rest)?;
+    PIPE.set(Some((reader, writer)));
+    Ok(Some(rest))
+}
+
+fn new_pipe() -> io::Result<(PipeReader, PipeWriter)> {
+    let (reader, writer) = io::pipe()?;
+    // If the user's limit forbids this size, the steps are smaller.
+    let _ = fcntl_setpipe_size(&writer, STEP_BYTES);
+    Ok((reader, writer))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Returns the client's and the member's end of a connection through [`both_ways`].
+    async fn connect() -> (TcpStream, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let pair = async || {
+            let outer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            (outer, listener.accept().await.unwrap().0)
+        };
+        let ((client, one), (member, other)) = (pair().await, pair().await);
+        tokio::spawn(both_ways(one, other));
+        (client, member)
+    }
+
+    #[tokio::test]
+    async fn gateway_keeps_the_bytes_of_stalled_and_broken_connections_apart() {
+        let bytes = Vec::from_iter((0..8_000_000_u32).flat_map(u32::to_le_bytes));
+        let send = |mut to: TcpStream| {
+            let bytes = bytes.clone();
+            tokio::spawn(async move { to.write_all(&bytes).await })
+        };
+        let ((mut stalled, first), (broken, second)) = (connect().await, connect().await);
+        let (whole, cut) = (send(first), send(second));
+        broken.readable().await.unwrap();
+        drop(broken);
+        assert!(cut.await.unwrap().is_err());
+
+        let (mut client, mut member) = connect().await;
+        client.write_all(b"request").await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut received = Vec::new();
+        member.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, b"request");
+
+        received.clear();
+        stalled.read_to_end(&mut received).await.unwrap();
+        assert!(received == bytes);
+        whole.await.unwrap().unwrap();
     }
 }

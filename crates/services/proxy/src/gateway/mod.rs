@@ -32,8 +32,8 @@ use pick::Table;
 /// Timeout for dialling an endpoint. Without it, an address that drops packets would delay each client for minutes.
 pub const DIAL_LIMIT: Duration = Duration::from_secs(10);
 
-/// File descriptors for the listener, name lookups and the monitor's connections.
-const OWN_DESCRIPTORS: u16 = 32;
+/// File descriptors for the listener, name lookups, the monitor's connections and the threads' pipes.
+const OWN_DESCRIPTORS: u16 = 48;
 
 /// Settings of a gateway.
 #[derive(Debug, Clone)]
@@ -214,6 +214,8 @@ impl Shared {
 
 /// Connects a client to an endpoint, and copies bytes until both sides have closed.
 async fn serve(shared: Arc<Shared>, client: Socket) {
+    // The listener has a TCP address.
+    let Socket::Tcp(client) = client else { return };
     loop {
         let Some(index) = shared.with_table(|table| table.pick(&shared.targets, pick::random()))
         else {

@@ -31,7 +31,7 @@ pub(crate) struct Arguments {
     /// retcd: `ours`, or the path of its server, with the tools beside it.
     server: String,
     /// Only the rows whose names contain one of these texts.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, num_args = 1..)]
     rows: Vec<String>,
     /// The usual size: the number of keys, leases, watchers or calls.
     #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u16).range(100..))]

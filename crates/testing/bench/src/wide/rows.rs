@@ -414,7 +414,7 @@ fn tools() -> Vec<Row> {
             GET_JSON,
             &[FILL, EXPORT],
         ),
-        instead("etcdctl changes --prefix /k/", GET_JSON, &[FILL]),
+        instead("etcdctl changes --prefix /k/", GET_JSON, &[PUTS]),
         instead(
             "etcdctl revert --prefix /k/ --to-revision {filled} --dry-run",
             GET_JSON,
