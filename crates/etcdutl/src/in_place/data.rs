@@ -52,7 +52,7 @@ impl OwnData {
         {
             let empty = if config.has_log() { config.data_dir.clone() } else { config.wal_path() };
             return Err(Failure::error(format!(
-                "the member's files in {} are missing. If that volume is not mounted, mount it. If they are gone for good, add \
+                "the member's files in {} are missing. If that volume is not mounted, mount it. If the files are gone for good, add \
                  --volume-is-lost",
                 empty.display()
             )));

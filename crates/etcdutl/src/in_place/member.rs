@@ -77,13 +77,14 @@ pub(super) fn find(flags: &Flags) -> Result<Installed, Failure> {
     let named = flags.text("data-dir");
     if flags.is_given("data-dir") && resolve(Path::new(&named)) != resolve(&config.data_dir) {
         return Err(Failure::arguments(format!(
-            "--data-dir is not the member's data directory {}. Its settings decide, and --settings names their file",
+            "--data-dir is not the member's data directory {}. The member's settings decide the directory. To use other settings, name \
+             their file with --settings",
             config.data_dir.display()
         )));
     }
     if config.force_new_cluster {
         return Err(Failure::error(
-            "take --force-new-cluster out of the member's settings first: each of its starts would remove the other members",
+            "take --force-new-cluster out of the member's settings first: with that flag, every start would remove the other members",
         ));
     }
     Ok(installed)
@@ -130,9 +131,9 @@ impl Stopped {
             return Ok(());
         }
         Err(Failure::error(format!(
-            "nothing was changed, because {} {content}, and {} does not prove that {} uses it.\nThe member may get another \
-             directory at its start, or see other paths than the host. If it is the right directory on this host, name it with --data-dir. Otherwise write \
-             the member's settings as ETCD_ variables into a file, with the host's paths, and pass that as --settings.",
+            "nothing was changed, because {} {content}, and {} does not prove that {} uses it.\nThe member may get another directory at \
+             its start, or see other paths than the host. If this is the right directory on this host, name it with --data-dir. If it is \
+             not, write the member's settings as ETCD_ variables into a file, with the host's paths, and name that file with --settings.",
             self.config().data_dir.display(),
             self.installed.file.display(),
             self.config().name
@@ -215,8 +216,9 @@ impl Stopped {
     pub(super) fn print_next_steps(&self) -> Outcome {
         let others = recovery::steps_on_other_machines(&peer_urls(self.config()));
         print(&format!(
-            "\nNext, on this machine:\n  {}\nDo not restore or recover the other members. On each of their machines, with or without \
-             old data, run this for its own unit or manifest:{}\nLast, restart the applications, because they may have cached writes that are lost.\n",
+            "\nNext, on this machine:\n  {}\nDo not restore or recover the other members. Run these commands on each of the other \
+             machines, whether or not it has old data. Use the name of the unit or manifest on that machine:{}\nLast, restart the \
+             applications, because they may have cached writes that are lost.\n",
             self.installed.start_command(),
             steps::lines_elsewhere(&self.installed, &others)
         ))
@@ -238,7 +240,7 @@ pub(super) fn print_kept(kept: Option<&Path>) -> Outcome {
     let linked = ["member", "member/snap", "member/wal"].map(|part| kept.join(part).read_link());
     let mut places = vec![kept.display().to_string()];
     places.extend(linked.into_iter().flatten().map(|path| path.display().to_string()));
-    print(&format!("Its old data is in {}.\n", places.join(" and ")))
+    print(&format!("The member's old data is in {}.\n", places.join(" and ")))
 }
 
 fn wait_until_stopped(

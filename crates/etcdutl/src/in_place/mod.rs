@@ -180,7 +180,7 @@ fn confirm(flags: &Flags, plan: &[String]) -> Result<bool, Failure> {
     }
     if !terminal::is_interactive() {
         return Err(Failure::error(
-            "nothing was changed: there is no terminal to ask on. To go on, add --yes",
+            "nothing was changed: this command must ask first, and there is no terminal. To go on without the question, add --yes",
         ));
     }
     match terminal::confirm("Continue?").map_err(Failure::error)? {

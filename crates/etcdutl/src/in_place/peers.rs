@@ -128,8 +128,9 @@ pub(super) fn check_alone(
     }
     Err(Failure::error(format!(
         "nothing was changed, because these members may still run: {}. Their peer ports accept connections.\nIf the errors above are \
-         about TLS, the cluster may be healthy, and a certificate expired, revoked or wrong. Run `etcdctl doctor` on their machines.\n\
-         If they hang, power them off. If their addresses lead to other programs, add --ignore-unknown-peers.",
+         about TLS, the cluster may be healthy, and a certificate expired, revoked or wrong. Run `etcdctl doctor` on the machines of \
+         those members.\nIf the members hang, power their machines off. If the addresses lead to other programs, add \
+         --ignore-unknown-peers.",
         open.join(", ")
     )))
 }

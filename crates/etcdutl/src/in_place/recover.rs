@@ -52,8 +52,9 @@ pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
     {
         if !invocation.arguments.is_empty() {
             return Err(Failure::error(format!(
-                "nothing was changed, because {} is a cluster of one already, which cannot take writes from other directories. To keep \
-                 it, run:\n  {}\nTo recover again, and lose its writes since then, add: --skip-own-data {}/old-TIME",
+                "nothing was changed, because {} is a cluster of one already, and such a cluster cannot take writes from other \
+                 directories. To keep this cluster, run:\n  {}\nTo recover again, and lose the writes since the first recovery, add: \
+                 --skip-own-data {}/old-TIME",
                 member.config().name,
                 member.installed.start_command(),
                 member.config().data_dir.display()
@@ -67,7 +68,7 @@ pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
         let mark = member.config().member_dir().join(backend::OwnFile::Superseded.name());
         if mark.exists() && !flags.bool("dry-run") {
             let line = format!(
-                "{} has given way to another cluster before. It will serve again.",
+                "{} has given way to another cluster before. After this command, the member serves again.",
                 member.config().name
             );
             confirm(flags, &[line])?;
@@ -120,8 +121,9 @@ fn check_not_bootstrapped_again(member: &Stopped, own: &OwnData) -> Outcome {
         return Ok(());
     }
     Err(Failure::error(
-        "nothing was changed, because this member has started anew after it lost its data, and other members have more. If they have no \
-         quorum, recover on one of them first. Then join them:\n  etcdutl reset --peer PEER_URL_OF_ANOTHER_MEMBER",
+        "nothing was changed, because this member lost its data and started empty, and other members have more data. If those members \
+         have no quorum, run the recovery on one of them first. Then make this member join them:\n  etcdutl reset --peer \
+         PEER_URL_OF_ANOTHER_MEMBER",
     ))
 }
 
@@ -143,8 +145,8 @@ fn add_other_directories(
             }
         };
         return Err(Failure::error(format!(
-            "{why}.\nRun this command on a member that has its data. Only if there is none, restore the backups:\n  \
-             etcdutl snapshot restore --in-place"
+            "{why}.\nRun this command on a member that has its data. Only if no member has its data, restore the backups:\n  etcdutl \
+             snapshot restore --in-place"
         )));
     }
     if !matches!(own, OwnData::Missing) && !flags.bool("skip-own-data") {
@@ -165,8 +167,8 @@ fn read_backups(member: &Stopped, data: &Data, flags: &Flags) -> Result<Option<B
     }
     let backups = find_backups(member, data, flags).map_err(|why| {
         Failure::error(format!(
-            "cannot compare the data with the backups: {}\nNothing was changed. The backups may have writes after revision {}, which \
-             cannot be merged in later. To go on without them, add --skip-backups.",
+            "cannot compare the data with the backups: {}\nNothing was changed. The backups may have writes after revision {}, and those \
+             writes cannot be merged in later. To go on without the backups, add --skip-backups.",
             why.text.unwrap_or_default(),
             data.recovery.revision
         ))
@@ -263,7 +265,7 @@ fn from_backups(
     let target = Target::Index(backups.facts.end.index);
     let plan = archive.plan(target)?.map_err(|error| archive.explain(&error))?;
     let mut lines = vec![format!(
-        "{} becomes a new cluster of one, from the backups, which have more than its data.",
+        "{} becomes a new cluster of one, from the backups, which have more writes than the member's data.",
         member.config().name
     )];
     lines.extend(possible_loss(&data.recovery));
@@ -350,6 +352,7 @@ fn possible_loss(recovery: &Recovery) -> Option<String> {
         format!("{} and {last} have", names.join(", "))
     };
     Some(format!(
-        "Later writes that only {subject} are lost.\nIf one of them can come back, do that instead. If its disk is readable, pass a copy of its data directory."
+        "Later writes that only {subject} are lost.\nIf you can start such a member again, do that instead of this recovery. If only its \
+         disk is readable, pass a copy of its data directory as an argument."
     ))
 }

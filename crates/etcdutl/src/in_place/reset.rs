@@ -59,8 +59,8 @@ pub(crate) fn reset(invocation: &Invocation<'_>) -> Outcome {
         && member.swap.keeps_wal_inside()?
     {
         return Err(Failure::error(format!(
-            "nothing was changed, because the old WAL would have to stay inside {0}, and etcd deletes all in that directory when it \
-             creates a WAL. Move the WAL files to a subdirectory of {0}, and set --wal-dir to that.",
+            "nothing was changed, because the old WAL would have to stay inside {0}, and etcd deletes everything in that directory when \
+             it creates a WAL. Move the WAL files to a subdirectory of {0}, and set --wal-dir to the subdirectory.",
             member.config().wal_path().display()
         )));
     }
@@ -149,14 +149,14 @@ fn find_working(member: &Stopped, peers: &[Peer]) -> Result<Working, Failure> {
         };
         let lines = String::from_iter(working.iter().filter_map(line));
         return Err(Failure::error(format!(
-            "nothing was changed, because several clusters have a quorum. Name the one that has the right data:{lines}"
+            "nothing was changed, because several clusters have a quorum. Name the cluster that has the right data:{lines}"
         )));
     }
     working.pop().ok_or_else(|| {
         Failure::error(format!(
-            "nothing was changed, because no cluster is known to work without this member, which may have the only copy of the data.\n\
-             {reasons}After a recovery or a restore on another machine, start the member there first. If it is not listed above, name its \
-             peer URL with --peer."
+            "nothing was changed, because no cluster is known to work without this member, which may have the only copy of the \
+             data.\n{reasons}After a recovery or a restore on another machine, start the member there first. If that member is not \
+             listed above, name its peer URL with --peer."
         ))
     })
 }
@@ -216,7 +216,7 @@ fn describe(member: &Stopped, own: &OwnData, working: &Working, plan: &ResetPlan
     };
     lines.extend(finding.map(|finding| {
         format!(
-            "{finding}\nIf you did not mean to give those up, you can stop all members, and recover on this one instead. That loses the \
+            "{finding}\nIf you need those later writes, stop all members, and run the recovery on this member instead. You then lose the \
              writes of the new cluster."
         )
     }));
@@ -234,8 +234,8 @@ fn describe_lack_of_room(member: &Stopped, working: &Working) -> Option<String> 
     let needed = database.saturating_add(ROOM_BYTES);
     (free < needed).then(|| {
         format!(
-            "THERE MAY BE NO ROOM FOR A NEW COPY: the volume has {} of free space, and the member needs about {}. Before you start it, \
-             move the old data to another volume, or delete it if the cluster has all your data.",
+            "THERE MAY BE NO ROOM FOR A NEW COPY: the volume has {} of free space, and the member needs about {}. Before you start the \
+             member, move the old data to another volume, or delete it if the cluster has all your data.",
             format_bytes(free),
             format_bytes(needed)
         )
@@ -258,9 +258,9 @@ fn print_next_steps(member: &Stopped, settings: &Settings, plan: &ResetPlan) -> 
             plan.steps.chunk_by(|one, next| is_local(one) == is_local(next)).map(lines);
         let [before, start, after] = [(); 3].map(|()| groups.next().unwrap_or_default());
         return print(&format!(
-            "\nIt has to be added by hand, because {obstacle}. Finish these steps before you reset the next member.\n\
-             1. Where etcdctl reaches the cluster as root:{before}\n2. On this machine:{start}\n\
-             3. When the member has started, as in step 1:{after}\n"
+            "\nThe member has to be added by hand, because {obstacle}. Finish these steps before you reset the next member.\n1. On a \
+             machine where etcdctl reaches the cluster as root:{before}\n2. On this machine:{start}\n3. When the member has started, on \
+             the machine of step 1:{after}\n"
         ));
     }
     // The member removes its predecessor only at its own URL.
@@ -274,9 +274,9 @@ fn print_next_steps(member: &Stopped, settings: &Settings, plan: &ResetPlan) -> 
     }
     if settings.program == Program::Unknown {
         print(
-            "\nThe settings do not show the member's program. If it is etcd, or a retcd that is too old, repeat this command with \
-             --join-by-hand before you start it.\n",
+            "\nThe settings do not show the member's program. If the program is the original etcd, or a retcd that is too old, repeat \
+             this command with --join-by-hand before you start the member.\n",
         )?;
     }
-    print(&format!("\nNext, start it. It joins by itself:{}\n", lines(&plan.steps)))
+    print(&format!("\nNext, start the member. It joins by itself:{}\n", lines(&plan.steps)))
 }

@@ -210,7 +210,7 @@ fn check_own_data_has_no_more(
     if chain.is_some_and(|chain| history.is_of_copy(&archive.catalog, chain)) {
         return Err(Failure::error(format!(
             "nothing was changed, because that backup is from a copy of this cluster, and lacks entries of this member's data.\nTo \
-             restore it all the same, add {flags}. To keep the data, run:\n  etcdutl recover --in-place"
+             restore the backup anyway, add {flags}. To keep the member's data, run:\n  etcdutl recover --in-place"
         )));
     }
     recovery::check_restore_of_latest(&data.facts, &peer_urls(member.config()), end, flags)

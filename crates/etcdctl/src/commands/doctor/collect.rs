@@ -474,7 +474,8 @@ impl Survey {
                     .get(&info.id)
                     .is_some_and(|(_, found)| found.client_url_error.is_none())
             {
-                let reason = "its advertised URL: a member can connect to it, but this machine cannot. Run commands for it where the URL works";
+                let reason = "its advertised URL: a member can connect to the URL, but this machine cannot. Run commands for this member \
+                    on a machine that reaches the URL";
                 diagnosis.not_applicable(Some(member), reason);
             } else {
                 diagnosis.skipped(Some(member), &format!("its advertised URL: {error}"));

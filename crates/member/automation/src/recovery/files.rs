@@ -70,7 +70,7 @@ pub enum Hindrance {
     Superseded(String),
     #[error("cannot read member/{file}: {why}")]
     Unreadable { file: &'static str, why: String },
-    #[error("member/{file} is damaged: {why}. Delete it, or run `etcdutl reset`")]
+    #[error("member/{file} is damaged: {why}. Delete the file, or run `etcdutl reset`")]
     Damaged { file: &'static str, why: String },
     #[error(
         "the member was removed from its cluster. To join again, run `etcdutl reset`, or start it with --auto-join-after-removal"

@@ -32,35 +32,39 @@ pub enum Step {
 #[expect(missing_docs, reason = "each message describes its variant")]
 pub enum Refusal {
     #[error(
-        "other members still run: {running}.\nThe quorum is not lost. For a new cluster, stop them first. To bring back this member, run:"
+        "other members still run: {running}.\nThe quorum is not lost. If you still want a new cluster, stop those members first. To \
+         bring back this member, run:"
     )]
     QuorumNotLost { running: String, steps: Vec<Step> },
     #[error(
-        "other members still run: {running}.\nIf the quorum is lost for good, stop them too. Then recover on the member whose data has the \
-         highest raft term, and among those the highest index. `etcdutl recover --in-place --dry-run` shows both."
+        "other members still run: {running}.\nIf the quorum is lost for good, stop those members too. Then run the recovery on the \
+         member whose data has the highest raft term. If several members have that term, choose the one with the highest index. `etcdutl \
+         recover --in-place --dry-run` shows the term and the index."
     )]
     OwnClusterRuns { running: String },
     #[error(
-        "other members still run: {running}.\nThey are in another cluster, so do not start this member beside them. For a new cluster, \
-         stop them first. Join the other cluster only if it was recovered or restored from your data:"
+        "other members still run: {running}.\nThose members are in another cluster, so do not start this member beside them. If you want \
+         a new cluster, stop those members first. Join the other cluster only if it was recovered or restored from your data:"
     )]
     OtherClusterRuns { running: String, peer: String },
     #[error(
-        "other members still run: {running}.\nFor a new cluster, stop them first. If their cluster works and has your data, join it:"
+        "other members still run: {running}.\nIf you want a new cluster, stop those members first. If their cluster works and has your \
+         data, join that cluster:"
     )]
     PeersRun { running: String, peer: String },
     #[error(
         "the old cluster still runs: {writer} has just written to its backups.\nIf this machine is only cut off, repair the network, and \
-         start the member. For a new cluster, first stop the other members, or power them off."
+         start the member. If you want a new cluster, first stop the other members, or power them off."
     )]
     BackupsGrow { writer: String },
     #[error(
-        "a later cluster has replaced the one of this data.\nIf that cluster runs, join it with `etcdutl reset`. Otherwise recover one of \
-         its members, or run `etcdutl snapshot restore --in-place`. To go back to this data, add --discard-later-cluster."
+        "a later cluster has replaced the cluster that this data belongs to.\nIf the later cluster runs, join it with `etcdutl reset`. \
+         If it does not run, recover one of its members, or run `etcdutl snapshot restore --in-place`. To go back to this data, add \
+         --discard-later-cluster."
     )]
     Replaced,
     #[error(
-        "this member's data is later than the backups.\nTo restore them all the same, add {flags}. To keep the data, run:"
+        "this member's data is later than the backups.\nTo restore the backups anyway, add {flags}. To keep the member's data, run:"
     )]
     DataIsLater { flags: String, keep: Step },
     #[error(
@@ -69,16 +73,17 @@ pub enum Refusal {
     )]
     NotLater { cluster: ClusterId, members: String, name: String, why: String },
     #[error(
-        "the member has to be added by hand: {obstacle}.\nDo not start it yet. Change its settings, and then repeat this command:"
+        "the member has to be added by hand: {obstacle}.\nDo not start the member yet. Change its settings, and then repeat this \
+         command:"
     )]
     WrongSettings { obstacle: Obstacle, steps: Vec<Step> },
     #[error(
-        "the settings do not show which program runs this member, and with them etcd would start an empty cluster.\nName the member's unit \
-         or manifest with --settings. Or change its settings, and then repeat this command:"
+        "the settings do not show which program runs this member, and with these settings the original etcd would start an empty \
+         cluster.\nName the member's unit or manifest with --settings. Or change its settings, and then repeat this command:"
     )]
     UnknownProgram { steps: Vec<Step> },
     #[error(
-        "systemd would start the member with an earlier version of its unit.\nRun this, and then repeat the command:"
+        "systemd would start the member with an earlier version of its unit.\nRun the following command, and then try again:"
     )]
     StaleUnit,
 }

@@ -74,7 +74,7 @@ pub enum Obstacle {
     Credentials,
     #[error("the cluster runs etcd")]
     Cluster,
-    #[error("it runs etcd, or a retcd that is too old")]
+    #[error("it runs the original etcd, or a retcd that is too old")]
     Program,
 }
 

@@ -75,9 +75,10 @@ pub struct Starter<'a> {
 /// A member that gives way to one records that, and refuses all later starts. Otherwise it would take over when the rival next restarts.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a separate cluster {id} runs on {name} at revision {revision}, and this member is at revision {own_revision}. After a recovery or a restore, which adds a \
-     billion to the revision, only one cluster may serve. If that cluster has the right data, stop this member's service, and run `etcdutl \
-     reset --peer {peer}`. Otherwise stop that cluster, delete member/SUPERSEDED in this member's data directory, and start it again"
+    "a separate cluster {id} runs on {name} at revision {revision}, and this member is at revision {own_revision}. After a recovery or a \
+     restore, which adds a billion to the revision, only one cluster may serve. If that cluster has the right data, stop this member's \
+     service, and run `etcdutl reset --peer {peer}`. If this member has the right data, stop that cluster, delete member/SUPERSEDED in \
+     this member's data directory, and start this member again"
 )]
 pub struct Rival {
     /// Its ID.

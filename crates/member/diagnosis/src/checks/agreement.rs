@@ -24,12 +24,13 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
         let (next, command) = match endpoints.as_slice() {
             [] => ("Then check again", cluster.recheck()),
             endpoints => (
-                "To see where it comes from",
+                "To see where each member takes the value from",
                 cluster.connection.etcdctl(endpoints, &["config", "show", flag]),
             ),
         };
         let advice = if flag.ends_with("-file") {
-            "Copy the file to all members from where you issue certificates; another member may have an old one"
+            "Copy the file to all members from the place where you issue certificates. Do not copy it from a member, whose file may be \
+             old"
         } else if flag.starts_with("listen-") {
             "Remove the http URL, which asks for no certificate"
         } else {
@@ -119,13 +120,15 @@ pub fn diagnose_old_and_new(
         return None;
     }
     let mut diagnosis = Diagnosis::default();
-    let advice = "Stop all members of the wrong cluster: clients that reach them get other data. First check which has your keys; a \
-        recovery raises the revision by a billion, whatever its data. Then run this on each stopped member; it keeps that member's data";
+    let advice = "First check which cluster has your keys. Do not judge by the revision, because every recovery adds a billion to it. \
+        Stop all members of the wrong cluster, because clients that reach them get other data. Then run this command on each stopped \
+        member. The command moves the member's data aside, and deletes nothing";
     diagnosis.found(Problem {
         check: Check::SplitCluster,
         severity: Critical,
         member: None,
-        summary: "the members are in different clusters, as when old members run after a recovery or a restore, or one has started anew without its data".to_owned(),
+        summary: "the members are in different clusters: old members may still run after a recovery or a restore, or a member may have \
+            started without its data".to_owned(),
         evidence: Vec::from_iter(evidence).join("; "),
         advice,
         command: "etcdutl reset".to_owned(),
@@ -176,10 +179,11 @@ pub fn diagnose_split(cluster: &Cluster, responses: &[(&String, &Facts)]) -> Opt
         return None;
     }
     let mut diagnosis = Diagnosis::default();
-    let advice = "If one member has lost its data and started anew, stop only that one, and run etcdutl reset --peer URL there, with the peer \
-        URL of another. Otherwise, if they should be one cluster, stop the clients, and save a snapshot of each. Then restore all members from one of these, each \
-        with --name, --initial-advertise-peer-urls and the whole --initial-cluster. Keep the other snapshots: only they have \
-        the writes of the other clusters. To compare them";
+    let advice = "If one member has lost its data and started empty, stop only that member. On its machine, run etcdutl reset --peer \
+        URL, with the peer URL of another member. If no member has lost its data, and the endpoints should be one cluster, stop the \
+        clients, and save a snapshot of each endpoint. Choose one snapshot, and restore all members from it, each with --name, \
+        --initial-advertise-peer-urls and the whole --initial-cluster. Keep the other snapshots, because only they have the writes of \
+        the other clusters. To compare the endpoints";
     diagnosis.found(Problem {
         check: Check::SplitCluster,
         severity: Critical,

@@ -72,7 +72,8 @@ fn unshared_store(cluster: &Cluster, out: &mut Diagnosis) {
             member: Some(member),
             summary: format!("the backup store of {} is not shared with the others", member.label()),
             evidence: format!("{url} has another marker file there than on {others}"),
-            advice: "Check that the shared store is mounted on its machine: backups on its own disk are lost with it. Then take a backup there",
+            advice: "Check that the shared store is mounted on the member's machine. Backups on the machine's own disk are lost if the \
+                machine is lost. Then take a backup on that member",
             command: cluster.etcdctl_at(member, &["snapshot", "create", "--new-store"]),
         });
     }
@@ -107,16 +108,20 @@ fn fix(cluster: &Cluster, kind: &str, report: &Report<'_>) -> Fix {
     let (advice, command) = match kind {
         "store_missing" => ("Bring the store back, and take a backup", create),
         "other_cluster" => (
-            "Keep them: they can have writes that this cluster lacks, as after `etcdutl recover`. To separate the two, give this cluster a new --backup-url. To see how far each timeline reaches",
+            "Keep those backups. They can have writes that this cluster lacks, for example after `etcdutl recover`. To separate the \
+             backups of the two clusters, give this cluster a new --backup-url. To see how far each timeline reaches",
             list,
         ),
         "clock" => ("Correct the clocks of the members. To see the times of the backups", list),
         "damage" => (
-            "If the error is about a permission, the store or a newer format, fix that. Otherwise take a new backup. Keep the old one: a part of it may still be restorable. To see what can be restored",
+            "If the error is about a permission, the store or a newer format, fix that cause. For any other error, take a new backup. \
+             Keep the old backup, because a part of it may still be restorable. To see what can be restored",
             format!("{list} --verify"),
         ),
         "gap" => (
-            "The states before and after it can be restored. If a member logs `failed to close a gap`, fix that error. Otherwise the gap stays until the backup before it expires, and a higher --max-wals bridges longer outages. To see all gaps",
+            "You can restore the states before and after the gap. If a member logs `failed to close a gap`, fix that error. If no member \
+             does, the gap stays until the backup before the gap expires. With a higher --max-wals, a longer outage of the store leaves \
+             no gap. To see all gaps",
             list,
         ),
         "prune" => (
@@ -149,14 +154,19 @@ fn age(cluster: &Cluster, out: &mut Diagnosis) {
     let evidence = match newest_age {
         None if failures > 0 => "there is no backup".to_owned(),
         Some(age) if age > 2.0 * interval + margin => {
-            format!("the newest is {} old, and one is due every {}", span(age), span(interval))
+            format!(
+                "the newest backup is {} old, and a backup is due every {}",
+                span(age),
+                span(interval)
+            )
         }
         None | Some(_) => match late_log(cluster) {
             Some(lag) => format!("the archived log is {} behind", span(lag)),
             None => return,
         },
     };
-    let advice = "Fix the backup error in the members' logs; until then, etcdctl snapshot save writes a backup to a file. Then take a backup";
+    let advice = "Find the backup error in the members' logs, and fix it. Until then, you can write a backup to a file with etcdctl \
+        snapshot save. After the fix, take a backup";
     out.found(Problem {
         check: Check::StaleBackup,
         severity: Warning,

@@ -10,7 +10,8 @@ const ELECTIONS_MIN: u64 = 4;
 const ELECTION_WINDOW_SECONDS: f64 = 900.0;
 
 /// The advice for a member whose data directory says why it does not start. That message has the steps.
-const HINDERED: &str = "Follow the message in the evidence before you start it. To see its log";
+const HINDERED: &str =
+    "Before you start the member, follow the message in the evidence. To see the member's log";
 
 pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     for member in cluster.members.iter().filter(|member| member.facts.is_none()) {
@@ -27,8 +28,8 @@ pub(super) fn silence(cluster: &Cluster, silent: &[String], out: &mut Diagnosis)
     if silent.is_empty() {
         return;
     }
-    let advice = "Start the missing members, or repair their links. A waiting retcd member tells what it sees if you run doctor on its machine, \
-        as root and without endpoints. Only if a majority is lost for good, use etcdutl recover --in-place on a survivor. Then check again";
+    let advice = "Start the missing members, or repair their links. To see why a retcd member waits, run doctor on its machine, as root \
+        and without endpoints. Only if a majority is lost for good, use etcdutl recover --in-place on a survivor. Then check again";
     out.found(Problem {
         check: Check::NoQuorum,
         severity: Critical,
@@ -48,7 +49,8 @@ pub(super) fn local_without_peers(cluster: &Cluster, out: &mut Diagnosis) {
     let Some(local) = &cluster.local else { return };
     let Some(evidence) = &local.down_evidence else {
         let what = format!(
-            "{}, on this machine, which runs but tells nothing. If it has no data and waits to join, its log has the next step: {}",
+            "{}, on this machine, which runs but does not respond. If the member has no data and waits to join, its log has the next \
+             step: {}",
             local.name, local.log_command
         );
         return out.skipped(None, &what);
@@ -58,7 +60,8 @@ pub(super) fn local_without_peers(cluster: &Cluster, out: &mut Diagnosis) {
     let advice = match local.hindrance {
         Some(_) => HINDERED,
         None => {
-            "Start it, and check the other machines too. Keep its data, which may be the last copy. To see why it is down"
+            "Start the member, and check the other machines too. Keep the member's data, which may be the last copy. To see why the \
+             member is down"
         }
     };
     out.found(Problem {
@@ -126,27 +129,29 @@ fn fix_for_down(cluster: &Cluster, member: &Member) -> (&'static str, String) {
         let advice = if local.hindrance.is_some() {
             HINDERED
         } else if cluster.has_leader() && !joins_by_itself {
-            "Remove the cause, and start it. Only if its data is lost or damaged, stop it and run etcdutl reset first. To see why it is down"
+            "Remove the cause, and start the member. Only if its data is lost or damaged, run etcdutl reset before the start. To see why \
+             the member is down"
         } else {
-            "Remove the cause, and start it. To see why it is down"
+            "Remove the cause, and start the member. To see why the member is down"
         };
         return (advice, local.log_command.clone());
     }
     let remove = cluster.etcdctl(Some(member), &["member", "remove", &member.info.id]);
     if !cluster.has_leader() {
-        ("Start it, or repair its links. Then check again", cluster.recheck())
+        ("Start the member, or repair its links. Then check again", cluster.recheck())
     } else if member.info.name.is_empty() {
-        ("Start it. If it was added by mistake, remove it", remove)
+        ("Start the member. If it was added by mistake, remove it", remove)
     } else if member.info.is_learner {
-        ("Start it. Only if it is gone for good, remove it", remove)
+        ("Start the learner. Only if the learner is gone for good, remove it", remove)
     } else if joins_by_itself {
         (
-            "Start it, or repair its links. If its data is lost, it joins again by itself. Then check again",
+            "Start the member, or repair its links. If its data is lost, the member joins again by itself. Then check again",
             cluster.recheck(),
         )
     } else {
         (
-            "Start it, or repair its links. Only if its data is lost, replace it, and start it with the settings that this prints",
+            "Start the member, or repair its links. Only if its data is lost, replace the member with this command, and start it with \
+             the settings that the command prints",
             cluster.replace_command(member),
         )
     }
@@ -176,7 +181,8 @@ fn quorum(cluster: &Cluster, out: &mut Diagnosis) {
         } else {
             format!("{evidence}; no leader on {leaderless}")
         };
-        let advice = "Start the missing members, or repair their links. Only if a majority is lost for good, stop the survivors, and run this on one of them";
+        let advice = "Start the missing members, or repair their links. Only if a majority is lost for good, stop the survivors, and run \
+            this command on one survivor";
         out.found(Problem {
             check: Check::NoQuorum,
             severity: Critical,
@@ -191,7 +197,7 @@ fn quorum(cluster: &Cluster, out: &mut Diagnosis) {
         let advice = if !is_too_small {
             "Bring the missing members back. Then check again"
         } else if voters.len() < cluster.members.len() {
-            "A learner has no vote. Promote it when it has caught up, unless it does that itself. Then check again"
+            "A learner has no vote. Promote the learner when it has caught up, unless it promotes itself. Then check again"
         } else {
             "Add a third member. Then check again"
         };
@@ -224,7 +230,7 @@ fn stuck(cluster: &Cluster, out: &mut Diagnosis) {
             "slow-link" => ("the leader's entries do not reach it in time", repair_link),
             _ => (
                 "it applies entries too slowly",
-                "Check its disk and its CPU. The member catches up by itself. Then check again",
+                "Check the member's disk and CPU. The member catches up by itself. Then check again",
             ),
         };
         let links = match peers.as_slice() {
@@ -256,8 +262,7 @@ fn lag(cluster: &Cluster, out: &mut Diagnosis) {
     };
     for (member, facts) in cluster.known().filter(|(_, facts)| lags(facts)) {
         let behind = committed - facts.applied_index;
-        let advice =
-            "Check its disk, links and load. It catches up by itself when they work. To follow it";
+        let advice = "Check the member's disk, links and load. When the cause is gone, the member catches up by itself. To follow its progress";
         out.found(Problem {
             check: Check::LaggingMember,
             severity: Warning,

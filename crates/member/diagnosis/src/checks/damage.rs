@@ -27,8 +27,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     }
     for (member, _) in cluster.known().filter(|(_, facts)| facts.was_repaired && !is_damaged(facts))
     {
-        let advice =
-            "Check its disk. A restart of the member clears this warning. Then check again";
+        let advice = "Check the member's disk. A restart of the member clears this warning. Then check again";
         out.found(Problem {
             check: Check::Damage,
             severity: Warning,
@@ -47,7 +46,8 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     if !is_explained
         && let Some(evidence) = hashes_differ(cluster).or_else(|| revisions_differ(cluster))
     {
-        let advice = "Find out which data is right before you replace a member: a majority can be copies of one damaged member. To compare them";
+        let advice = "Find out which data is right before you replace a member. The majority can be wrong, if those members have copied \
+            their data from one damaged member. To compare the members";
         out.found(Problem {
             check: Check::Damage,
             severity: Critical,
@@ -140,18 +140,19 @@ fn fix(cluster: &Cluster, member: &Member, facts: &Facts) -> Fix {
 
 /// Returns the fix for a cluster in which every voter reports damage.
 fn fix_all_voters(cluster: &Cluster) -> Fix {
-    let advice = "No voter has intact files. Check the disks, and keep the data directories: they may have writes that the backups lack. \
-        Stop the members, and run etcdutl recover --dry-run on their directories, including those of learners. Only if that fails or has \
-        less, restore a backup with etcdutl snapshot restore. If no backup has all writes, take one member, \
-        and accept its data with etcdutl defrag --accept-damage. Then check again";
+    let advice = "No voter has intact files. Check the disks, and keep the data directories, because they may have writes that the \
+        backups lack. Stop the members, and run etcdutl recover --dry-run on their directories, including those of learners. Only if the \
+        dry run fails, or finds fewer writes than a backup has, restore that backup with etcdutl snapshot restore. If no backup has all \
+        writes, choose one member, and accept its data with etcdutl defrag --accept-damage. Then check again";
     Fix { advice: advice.to_owned(), command: cluster.recheck() }
 }
 
 fn keep(cluster: &Cluster, member: &Member) -> Fix {
-    let advice = "Do not replace it yet: it may have the only current data. It sends no snapshot, so writes stop if the quorum needs a member \
-        that is far behind. Start the members that are down. If they are lost, keep its data directory, and try etcdutl recover \
-        --dry-run on it. Only if that fails or has less, restore a backup, or accept its data: stop \
-        it, and run etcdutl defrag --accept-damage. To see which members have caught up";
+    let advice = "Do not replace this member yet, because it may have the only current data. A damaged member sends no snapshot, so \
+        writes stop if the quorum needs a member that is far behind. Start the members that are down. If those members are lost, keep \
+        this member's data directory, and try etcdutl recover --dry-run on it. Only if the dry run fails, or finds fewer writes than a \
+        backup has, restore the backup or accept the damaged data. To accept the data, stop the member, and run etcdutl defrag \
+        --accept-damage. To see which members have caught up";
     let command = cluster.etcdctl_at(member, &["endpoint", "status", "--cluster"]);
     Fix { advice: advice.to_owned(), command }
 }
@@ -159,14 +160,17 @@ fn keep(cluster: &Cluster, member: &Member) -> Fix {
 /// Advises a replacement as the last resort, after the step that may make it unnecessary.
 fn replace(cluster: &Cluster, member: &Member, facts: &Facts) -> Fix {
     let condition = if facts.wants_repair {
-        "It has asked the leader for a new database, and serves again when that has arrived. Check its disk. A leader that runs etcd \
-         sends none: use etcdctl move-leader. Only if none arrives"
+        "The member has asked the leader for a new database, and serves again when the database has arrived. Check the member's disk. If \
+         the leader runs the original etcd, it sends no database, so choose another leader with etcdctl move-leader. Only if no database \
+         arrives"
     } else if !has(facts, "digest") && has(facts, "quarantine") {
-        "Its checksums are valid, so compare the keys first: a majority can be copies of one damaged member. If the others are right"
+        "The member's checksums are valid, so compare the keys first. The majority can be wrong, if those members have copied their data \
+         from one damaged member. If the other members are right"
     } else if facts.was_repaired {
-        "It was repaired before, so it waits before its next repair; its log names any other obstacle. If its disk is failing, change that. If it is not repaired"
+        "The member was repaired before, so it waits before its next repair. Its log names any other obstacle. If its disk is failing, \
+         replace the disk. If the member is still not repaired"
     } else {
-        "Check its disk, and read in its log why it is not repaired. If you cannot fix that"
+        "Check the member's disk, and read in its log why it is not repaired. If you cannot fix that cause"
     };
     let (how, command) = cluster.replacement(member);
     Fix { advice: format!("{condition}, {how}"), command }

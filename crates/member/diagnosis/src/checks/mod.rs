@@ -191,12 +191,12 @@ impl Cluster {
             self.all_have("auto-join") && !self.all_have("auto-join-after-removal");
         if joins_when_empty || self.as_local(member).is_some() {
             return (
-                "stop it, run this on its machine, and follow the steps that it prints",
+                "stop the member, run this command on its machine, and follow the steps that the command prints",
                 "etcdutl reset".to_owned(),
             );
         }
         (
-            "replace it, and start it with the settings that this prints",
+            "replace the member with this command, and start it with the settings that the command prints",
             self.replace_command(member),
         )
     }

@@ -15,7 +15,8 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
         facts.refuses_clients || super::damage::has(facts, "quarantine")
     }) {
         let Some(evidence) = member.client_url_error.clone() else { continue };
-        let advice = "Compare its --advertise-client-urls with its --listen-client-urls, and check firewalls and its certificate. Then check again";
+        let advice = "Compare the member's --advertise-client-urls with its --listen-client-urls, and check firewalls and its \
+            certificate. Then check again";
         out.found(Problem {
             check: Check::ClientPort,
             severity: Warning,

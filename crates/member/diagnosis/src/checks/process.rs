@@ -39,7 +39,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
                 member: Some(member),
                 summary: format!("{} cannot write its audit log", member.label()),
                 evidence: problem,
-                advice: "Repair the output, or reload the member with another. To see the outputs",
+                advice: "Repair the output of the audit log, or set another output and reload the member. To see the outputs",
                 command: cluster.etcdctl_at(member, &["config", "show", "audit-log-outputs"]),
             });
         }
@@ -77,11 +77,13 @@ fn disk_space(
         None if !kept_bytes.is_empty() => {
             let describe = |(path, bytes): (&String, &u64)| format!("{path} ({})", format_bytes(*bytes));
             format!(
-                "The member's earlier data is in {}. Move that to another volume, or delete it if the cluster has all your data. Never delete another file of the member",
+                "The member's earlier data is in {}. Move that data to another volume, or delete it if the cluster has all your data. \
+                 Never delete another file of the member",
                 Vec::from_iter(kept_bytes.iter().map(describe)).join(" and ")
             )
         }
-        None => "Delete other files there, or enlarge the volume or its quota. If the database takes the space, delete keys, compact and defragment. Never delete a file of the member".to_owned(),
+        None => "Delete the files of other programs from the volume, or enlarge the volume or its quota. If the database takes the \
+            space, delete keys, compact and defragment. Never delete a file of the member".to_owned(),
     };
     out.found(Problem {
         check: Check::DiskSpace,
@@ -92,7 +94,9 @@ fn disk_space(
             "the volume of {path} has {} of free space, and its reserve needs {needed}",
             format_bytes(*free_bytes)
         ),
-        advice: &format!("{advice}. To see the volume, on its machine"),
+        advice: &format!(
+            "{advice}. To see the free space, run this command on the member's machine"
+        ),
         command: command(&["df", "-h", "--", path]),
     });
 }
@@ -101,7 +105,7 @@ fn descriptors(cluster: &Cluster, member: &Member, found: Descriptors, out: &mut
     if found.open.saturating_mul(100) < found.limit.saturating_mul(DESCRIPTORS_WARNING_PERCENT) {
         return;
     }
-    let advice = "Make the clients reuse their connections, or raise its limit (LimitNOFILE in systemd). Then check again";
+    let advice = "Make the clients reuse their connections, or raise the member's limit (LimitNOFILE in systemd). Then check again";
     out.found(Problem {
         check: Check::FileDescriptors,
         severity: Warning,
@@ -131,7 +135,7 @@ fn restart(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosi
             summary: format!("{} has refused its last reload", member.label()),
             evidence: "it still has its earlier settings, but a restart would use the file"
                 .to_owned(),
-            advice: "Correct its runtime file. This reloads it, or shows the error",
+            advice: "Correct the member's runtime file. This command reloads the file, or shows the error",
             command: cluster.etcdctl_at(member, &["config", "reload"]),
         });
     }
@@ -139,7 +143,7 @@ fn restart(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosi
         let (severity, advice) = match subject.as_str() {
             DATA_DIR => (
                 Critical,
-                "Put the directory back, or correct its permissions. If it is lost, replace the member. Then check again",
+                "Put the directory back, or correct its permissions. If the directory is lost, replace the member. Then check again",
             ),
             _ => (Warning, "Correct the file before the member restarts. Then check again"),
         };

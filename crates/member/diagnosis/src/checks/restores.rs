@@ -72,10 +72,11 @@ fn left_out(old: &Member, restored: &Member) -> String {
 
 /// `etcdutl reset` needs a quorum of the others. It gives up a restore for older data only if it is told to.
 fn fix(cluster: &Cluster, pairs: &[Pair<'_>], refused: &[&Member]) -> Fix {
-    const RESTORE_ALL: &str = "stop all members, and restore each from the same file";
+    const RESTORE_ALL: &str = "stop all members, and restore each member from the same file";
     if !cluster.has_leader() {
         let advice = format!(
-            "No group has a quorum. Start any member that is down. If that gives none, {RESTORE_ALL}. Then check again"
+            "No group of members has a quorum. Start any member that is down. If there is still no quorum, {RESTORE_ALL}. Then check \
+             again"
         );
         return Fix { advice, command: cluster.recheck() };
     }
@@ -85,8 +86,8 @@ fn fix(cluster: &Cluster, pairs: &[Pair<'_>], refused: &[&Member]) -> Fix {
     let names = labels(refused.iter().copied());
     Fix {
         advice: format!(
-            "If the members that serve have the wrong data, {RESTORE_ALL}. Otherwise stop {names}, run this there, and follow the steps \
-             that it prints. It keeps the data that it moves aside"
+            "If the members that serve have the wrong data, {RESTORE_ALL}. If they have the right data, stop {names}, run this command \
+             there, and follow the steps that it prints. The command moves the old data aside, and deletes nothing"
         ),
         command: if gives_up_restore {
             "etcdutl reset --skip-revision-check"

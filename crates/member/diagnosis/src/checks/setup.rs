@@ -23,14 +23,15 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
                 member: Some(member),
                 summary: format!("{} cannot load its --{flag}", member.label()),
                 evidence: error.clone(),
-                advice: "Correct it before the member restarts. Then check again",
+                advice: "Correct the file before the member restarts. Then check again",
                 command: cluster.recheck(),
             });
         }
         if !facts.is_retcd {
             for reason in [
-                "free disk space, stalled disks, configuration files, peer and CA certificates, and settings other than the quota: etcd does not expose them",
-                "recent changes of disks, links and elections: etcd's figures cover its whole uptime",
+                "free disk space, stalled disks, configuration files, peer and CA certificates, and settings other than the quota: the \
+                 original etcd does not expose them",
+                "recent changes of disks, links and elections: the figures of the original etcd cover its whole uptime",
             ] {
                 out.skipped(Some(member), reason);
             }
@@ -60,15 +61,16 @@ fn roles(cluster: &Cluster, out: &mut Diagnosis) {
     report(
         cluster.known().flat_map(|(_, facts)| &facts.roles_with_ineffective_grants).collect(),
         "may allow more than was last granted",
-        "it has one range twice, with different permissions, and both count",
-        "Through a member of retcd, grant each of its ranges again, with the permission that it should have. To see them",
+        "the role has the same key range twice, with different permissions, and both permissions apply",
+        "Connect to a member that runs retcd, and grant each range of the role again, with the permission that the range should have. To \
+         see the ranges",
     );
     if has_etcd {
         report(
             cluster.known().flat_map(|(_, facts)| &facts.roles_with_uncertain_order).collect(),
             "can come to differ between etcd and retcd",
             "it has more than 12 permissions, of which several start at the same key",
-            "Until all members run retcd, change it only through one that does. To see it",
+            "Until all members run retcd, change the role only through a member that runs retcd. To see the role",
         );
     }
 }
@@ -76,8 +78,7 @@ fn roles(cluster: &Cluster, out: &mut Diagnosis) {
 fn plaintext(cluster: &Cluster, out: &mut Diagnosis) {
     for (member, facts) in cluster.known() {
         for flag in &facts.plaintext_flags {
-            let advice =
-                "Once all callers use https, remove that URL and restart the member. To see it";
+            let advice = "Once all callers use https, remove the http URL and restart the member. To see the URLs";
             out.found(Problem {
                 check: Check::Plaintext,
                 severity: Warning,
@@ -130,7 +131,8 @@ fn certificate(cluster: &Cluster, member: &Member, certificate: &Certificate, ou
     } else {
         format!("expired {time} ago")
     };
-    let advice = "Renew it in place, for example with etcdutl pki renew; new connections use it at once. Then check again";
+    let advice = "Renew the certificate at the same path, for example with etcdutl pki renew. New connections use the new certificate at \
+        once. Then check again";
     out.found(Problem {
         check: Check::Certificate,
         severity: if *remaining_seconds < warning / 4 { Critical } else { Warning },
@@ -161,7 +163,8 @@ pub(super) fn expired_certificates(cluster: &Cluster, errors: &[String], out: &m
             member: None,
             summary: whose.to_owned(),
             evidence: error.clone(),
-            advice: "Renew the certificates in place, for example with etcdutl pki renew; new connections use them at once. Then check again",
+            advice: "Renew the certificates at the same paths, for example with etcdutl pki renew. New connections use the new \
+                certificates at once. Then check again",
             command: cluster.recheck(),
         });
     }
@@ -184,7 +187,7 @@ fn versions(cluster: &Cluster, out: &mut Diagnosis) {
             member: None,
             summary,
             evidence: evidence.clone(),
-            advice: "Finish the upgrade or the downgrade, one member at a time. To follow it",
+            advice: "Finish the upgrade or the downgrade, one member at a time. To follow the progress",
             command: status(),
         });
     }
@@ -207,7 +210,7 @@ fn versions(cluster: &Cluster, out: &mut Diagnosis) {
                 member: Some(member),
                 summary: format!("{} applies some requests differently from newer members, so its data can diverge", member.label()),
                 evidence: format!("{evidence}; the lowest safe release is {safe}"),
-                advice: "Upgrade it, and then compare the members",
+                advice: "Upgrade the member, and then compare the members",
                 command: cluster.hash_command(),
             });
         }

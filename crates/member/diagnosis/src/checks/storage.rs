@@ -75,11 +75,12 @@ fn disk(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosis) 
     };
     let (advice, command) = match cluster.known().find(is_successor) {
         Some((other, _)) if facts.is_leader => (
-            "Give it a faster disk that nothing else uses. Until then, move the leadership",
+            "Give the member a faster disk that nothing else uses. Until then, move the leadership",
             cluster.etcdctl_at(member, &["move-leader", cluster.argument_for(other)]),
         ),
         Some(_) | None => (
-            "Give it a faster disk that nothing else uses; iostat -x 1 on its machine shows the load. Then check again",
+            "Give the member a faster disk that nothing else uses. To see the load of the disk, run iostat -x 1 on the member's machine. \
+             Then check again",
             cluster.recheck(),
         ),
     };
@@ -119,13 +120,16 @@ fn with_long_timeout(cluster: &Cluster) -> Cluster {
 /// Returns the end of the advice to defragment a member, and the command.
 fn defrag(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'static str, String) {
     match (member.info.is_learner, &facts.data_dir) {
-        (false, _) => ("defragment it", with_long_timeout(cluster).etcdctl_at(member, &["defrag"])),
+        (false, _) => {
+            ("defragment the member", with_long_timeout(cluster).etcdctl_at(member, &["defrag"]))
+        }
         (true, Some(path)) => (
-            "stop it, because a learner refuses etcdctl defrag. Run this on its machine, and start it again",
+            "stop the learner, because a learner refuses etcdctl defrag. Run this command on its machine, and start the learner again",
             command(&["etcdutl", "defrag", &format!("--data-dir={path}")]),
         ),
         (true, None) => (
-            "stop it, because a learner refuses etcdctl defrag. Run etcdutl defrag on its machine, and start it again. For the usage",
+            "stop the learner, because a learner refuses etcdctl defrag. Run etcdutl defrag on its machine, and start the learner again. \
+             For the usage",
             command(&["etcdutl", "defrag", "--help"]),
         ),
     }
@@ -141,9 +145,9 @@ fn defrag_compacted(cluster: &Cluster, member: &Member, facts: &Facts) -> (&'sta
     }
     let read = with_long_timeout(cluster).etcdctl_at(member, &["get", "health", "--keys-only"]);
     let how = if facts.is_retcd {
-        "defragment it (the read waits for the compaction)"
+        "defragment the member (the read waits for the compaction)"
     } else {
-        "defragment it (etcd compacts in the background, so run doctor again afterwards)"
+        "defragment the member (the original etcd compacts in the background, so run doctor again afterwards)"
     };
     (how, format!("{read} && {defrag}"))
 }
@@ -195,7 +199,8 @@ fn size(
     let summary = format!("{name} has used {percent} % of its quota of {}", format_bytes(quota));
     // The voters have the same keys, so their own findings say whether the cluster must delete or compact.
     if member.info.is_learner && facts.is_retcd {
-        let advice = format!("Before you promote it, raise its --quota-backend-bytes, or {how}");
+        let advice =
+            format!("Before you promote this learner, raise its --quota-backend-bytes, or {how}");
         return out.found(Problem {
             check: Check::Quota,
             severity: Warning,
@@ -277,7 +282,8 @@ fn is_corruption(cluster: &Cluster, id: &str, kind: &str) -> bool {
 fn fix_for_alarm(cluster: &Cluster, id: &str, kind: &str, has_corruption: bool) -> Fix {
     if is_corruption(cluster, id, kind) {
         debug_assert!(has_corruption, "this is one of the active alarms");
-        let advice = "Replace the member whose data differs. Run etcdctl alarm disarm only when all hashes are equal. To compare them";
+        let advice = "Replace the member whose data differs. Run etcdctl alarm disarm only when all hashes are equal. To compare the \
+            hashes";
         return Fix { advice: advice.to_owned(), command: cluster.hash_command() };
     }
     if has_corruption {
@@ -296,7 +302,8 @@ fn fix_for_alarm(cluster: &Cluster, id: &str, kind: &str, has_corruption: bool) 
     } else if !cluster.is_restricted() && cluster.members.iter().all(has_room) {
         "No member is near its quota or reports a full volume. The alarm may have come with a restored backup. Clear it"
     } else {
-        "Compact and defragment, or raise --quota-backend-bytes. If the member logs \"the volume is nearly full\", free disk space instead of raising the quota. Then"
+        "Compact and defragment, or raise --quota-backend-bytes. If the member logs \"the volume is nearly full\", free disk space \
+         instead of raising the quota. Then clear the alarm"
     };
     Fix { advice: advice.to_owned(), command: cluster.etcdctl(None, &["alarm", "disarm"]) }
 }
@@ -346,7 +353,7 @@ fn compaction(cluster: &Cluster, compact: Option<String>, out: &mut Diagnosis) {
             None => ("Then check again", cluster.recheck()),
         };
         let advice = format!(
-            "Unless you keep it on purpose, set --auto-compaction-retention=1h on all members. {next}"
+            "Unless you keep the history on purpose, set --auto-compaction-retention=1h on all members. {next}"
         );
         out.found(Problem {
             check: Check::NoCompaction,

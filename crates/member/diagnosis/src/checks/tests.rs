@@ -56,8 +56,8 @@ fn member_that_has_given_way_is_not_simply_to_be_started() {
         let cluster = Cluster { local: Some(local), ..Cluster::default() };
         diagnose_silence(&cluster, &[], &[]).findings.remove(0).advice
     };
-    assert!(advice(None).starts_with("Start it"));
-    assert!(advice(Some("a separate cluster runs")).starts_with("Follow the message"));
+    assert!(advice(None).starts_with("Start the member"));
+    assert!(advice(Some("a separate cluster runs")).contains("follow the message"));
 }
 
 #[test]

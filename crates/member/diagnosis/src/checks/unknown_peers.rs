@@ -34,9 +34,10 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     let names = labels(dialled);
     let caller = caller_urls.first().unwrap_or(&"PEER_URL_OF_A_CALLER");
     let advice = format!(
-        "Clients can get different data from the two clusters, so first check which has your keys. If {names} restarted empty, stop it, and \
-         run `etcdutl reset --peer {caller}` there. If {names} was recovered or restored, stop the callers, and run `etcdutl reset` on their \
-         machines. If they are an unrelated cluster, remove {names} from its member list. Then check again"
+        "Clients can get different data from the two clusters, so first check which cluster has your keys. If {names} restarted empty, \
+         stop it, and run `etcdutl reset --peer {caller}` on its machine. If {names} was recovered or restored, stop the members that \
+         dial it, and run `etcdutl reset` on their machines. If those members are an unrelated cluster, remove {names} from that \
+         cluster's member list. Then check again"
     );
     out.found(Problem {
         check: Check::SplitCluster,

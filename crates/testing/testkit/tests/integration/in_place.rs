@@ -116,7 +116,7 @@ fn in_place_commands_refuse_until_it_is_their_turn() {
 
     // As on kubeadm's first node, its settings would bootstrap a cluster of one.
     let alone = format!("--initial-cluster=m1={}", site.peer_url(1));
-    succeeds(&site, 1, RESET, "Its old data is in");
+    succeeds(&site, 1, RESET, "old data is in");
     succeeds(&site, 2, &format!("{RESET} --peer={}", site.peer_url(0)), "It joins by itself");
     site.start(1, &[&alone]);
     site.start(2, &[]);
@@ -348,7 +348,7 @@ fn in_place_reset_adds_a_member_of_etcd_by_hand() {
     succeeds(&site, 0, RECOVER, "from the data");
     site.start(0, &[]);
     site.wait_for_value(0, "v");
-    join_by_hand(&mut site, &real, "it runs etcd");
+    join_by_hand(&mut site, &real, "it runs the original etcd");
 }
 
 #[test]
@@ -653,7 +653,7 @@ fn in_place_restore_by_a_settings_file_needs_data_or_the_directorys_name() {
         "is not the member's data directory",
     );
     succeeds(&site, 0, &format!("{restore} --data-dir={data}"), "only member");
-    let output = succeeds(&site, 0, &restore, "Its old data is in");
+    let output = succeeds(&site, 0, &restore, "old data is in");
     assert!(!output.contains("from another cluster"), "{output}");
 
     // The file may be a template, which names the directory of another member on this machine.
@@ -773,7 +773,7 @@ fn in_place_reset_refuses_to_keep_the_wal_where_etcd_would_delete_it() {
     let output =
         command.args(RESET.split(' ')).arg("--skip-revision-check").timed_output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(error.contains("etcd deletes all in that directory"), "{output:?}");
+    assert!(error.contains("etcd deletes everything in that directory"), "{output:?}");
     assert!(kept(&site, 0).is_empty());
     succeeds(&site, 0, &format!("{RESET} --skip-revision-check"), "added by hand");
 }

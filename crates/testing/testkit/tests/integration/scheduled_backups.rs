@@ -686,7 +686,10 @@ fn recover_points_to_later_backups_and_doctor_does_not_advise_to_delete_them() {
     let mut doctor = Command::new(&site.ours.etcdctl);
     doctor.args(["--endpoints", &member.url(), "--command-timeout=60s", "doctor", "-w=json"]);
     let advice = String::from_utf8(doctor.timed_output().unwrap().stdout).unwrap();
-    assert!(advice.contains("Keep them") && !advice.contains("snapshot delete"), "{advice}");
+    assert!(
+        advice.contains("Keep those backups") && !advice.contains("snapshot delete"),
+        "{advice}"
+    );
     stop(member);
 
     let (_, command) = report.split_once("etcdutl snapshot restore ").unwrap();
