@@ -10,6 +10,7 @@
 //! Upstream: client/v3/watch.go (3.5). Differs: the queues are bounded. A watch whose queue is full is canceled on the server, and
 //! created again when its consumer has caught up.
 
+mod codec;
 mod multiplexer;
 mod queue;
 mod stream;
@@ -19,18 +20,19 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
+use http::uri::PathAndQuery;
 use locks::Mutex;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
     WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use rpc::etcdserverpb::watch_client::WatchClient;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 use crate::client::StreamMetadata;
 use crate::{Client, Error, EtcdError, Result, Streaming, Transport};
+use codec::WatchCodec;
 use multiplexer::{Command, Multiplexer};
 use queue::{Item, Queue};
 
@@ -76,8 +78,9 @@ impl Client {
         requests: impl tokio_stream::Stream<Item = WatchRequest> + Send + 'static,
     ) -> Streaming<WatchResponse> {
         let request = self.request(requests);
-        let mut stub = WatchClient::new(transport).max_decoding_message_size(usize::MAX);
-        Streaming::new(self, async move { stub.watch(request).await })
+        let mut grpc = tonic::client::Grpc::new(transport).max_decoding_message_size(usize::MAX);
+        let path = PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
+        Streaming::new(self, async move { grpc.streaming(request, path, WatchCodec).await })
     }
 }
 
@@ -154,7 +157,7 @@ impl Watcher {
     async fn start(&self, request: WatchCreateRequest, reports_resumptions: bool) -> Result<Watch> {
         let (id, (queue, items)) =
             (NEXT_ID.fetch_add(1, Ordering::Relaxed), Queue::new(reports_resumptions));
-        self.send(Command::Create(id, request, queue)).await?;
+        self.send(Command::Create(id, Box::new((request, queue)))).await?;
         Ok(Watch { id, confirmation: None, items, has_ended: false, watcher: self.clone() })
     }
 

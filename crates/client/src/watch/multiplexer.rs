@@ -44,7 +44,7 @@ type StreamId = u64;
 
 #[derive(Debug)]
 pub(super) enum Command {
-    Create(WatchId, WatchCreateRequest, Queue),
+    Create(WatchId, Box<(WatchCreateRequest, Queue)>),
     Resume(WatchId),
     Cancel(WatchId),
     Progress,
@@ -64,13 +64,14 @@ struct WatchState {
     expects_progress: bool,
 }
 
+/// A proxy has a multiplexer for each watched range. Large values are boxed, because a map has room for 11 of them, and a channel for 32.
 pub(super) struct Multiplexer {
     client: Client,
     /// Each new stream goes to the next member.
     transport: Transport,
-    watches: BTreeMap<WatchId, WatchState>,
+    watches: BTreeMap<WatchId, Box<WatchState>>,
     waiting: BTreeSet<WatchId>,
-    streams: BTreeMap<StreamId, WatchStream>,
+    streams: BTreeMap<StreamId, Box<WatchStream>>,
     /// The stream for new watches. It is opened when one waits.
     current: StreamId,
     /// The stream of the last response. The others go first, so that none is starved.
@@ -148,7 +149,7 @@ impl Multiplexer {
             self.close_stream(oldest, closed());
         }
         if !self.waiting.is_empty() && self.reopening.is_empty() {
-            let open = || WatchStream::open(&self.client, self.transport.clone());
+            let open = || Box::new(WatchStream::open(&self.client, self.transport.clone()));
             let stream = self.streams.entry(self.current).or_insert_with(open);
             while stream.has_room()
                 && let Some(id) = self.waiting.pop_first()
@@ -169,21 +170,22 @@ impl Multiplexer {
 
     fn handle_command(&mut self, command: Command) {
         match command {
-            Command::Create(id, request, queue) => {
+            Command::Create(id, watch) => {
+                let (request, queue) = *watch;
                 // The server would end the whole stream.
                 if let Err(error) = self.client.check_request_size(&request) {
                     return queue.send(Item::End(error.into()));
                 }
                 self.watches.insert(
                     id,
-                    WatchState {
+                    Box::new(WatchState {
                         request,
                         queue,
                         seen_revision: 0,
                         place: None,
                         partial: None,
                         expects_progress: false,
-                    },
+                    }),
                 );
                 self.waiting.insert(id);
             }
@@ -300,7 +302,9 @@ impl Multiplexer {
 
     fn move_pending(&mut self, stream: StreamId) {
         self.current = self.current.max(stream + 1);
-        for id in self.streams.get_mut(&stream).map(WatchStream::take_pending).unwrap_or_default() {
+        for id in
+            self.streams.get_mut(&stream).map(|stream| stream.take_pending()).unwrap_or_default()
+        {
             self.wait_for_stream(id);
         }
     }
@@ -367,7 +371,7 @@ impl Multiplexer {
 }
 
 fn poll_streams(
-    streams: &mut BTreeMap<StreamId, WatchStream>,
+    streams: &mut BTreeMap<StreamId, Box<WatchStream>>,
     last_read: &mut StreamId,
     context: &mut Context<'_>,
 ) -> Poll<(StreamId, Result<WatchResponse>)> {

@@ -8,6 +8,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::{WatchId, closed};
@@ -21,7 +22,7 @@ const CHOSEN_ID_MIN: i64 = 1 << 32;
 
 pub(super) struct WatchStream {
     /// The multiplexer limits the pending creations, and there is at most one cancellation for each watch.
-    requests: mpsc::UnboundedSender<WatchRequest>,
+    requests: mpsc::UnboundedSender<Box<WatchRequest>>,
     responses: Streaming<WatchResponse>,
     pub(super) token_generation: u64,
     /// The unconfirmed requests: the id that each has asked for, and its watch unless that has moved on.
@@ -39,7 +40,8 @@ impl WatchStream {
     pub(super) fn open(client: &Client, transport: Transport) -> Self {
         let ((requests, receiver), token_generation) =
             (mpsc::unbounded_channel(), client.token_generation());
-        let responses = client.open_watch_stream(transport, UnboundedReceiverStream::new(receiver));
+        let unboxed = UnboundedReceiverStream::new(receiver).map(|request: Box<_>| *request);
+        let responses = client.open_watch_stream(transport, unboxed);
         Self {
             requests,
             responses,
@@ -91,7 +93,7 @@ impl WatchStream {
 
     pub(super) fn send(&self, request: RequestUnion) {
         // If the stream is broken, its responses end with the reason.
-        let _ = self.requests.send(WatchRequest { request_union: Some(request) });
+        let _ = self.requests.send(Box::new(WatchRequest { request_union: Some(request) }));
     }
 
     pub(super) fn watches(&self) -> impl Iterator<Item = WatchId> {

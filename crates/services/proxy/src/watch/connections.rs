@@ -1,16 +1,14 @@
 //! The connections that carry the watch streams to the cluster.
 //!
-//! A member checks the permissions of a stream by its token, so all watches with one token share a stream, and each token needs its own.
-//! A member may limit the streams of a connection with `--max-concurrent-streams`, and calls beyond the limit wait. So watches take only
-//! a quarter of the streams of the proxy's main connections, and the proxy opens more connections for the others.
+//! Each watch of the cluster has a gRPC stream of its own, so that it cannot delay or break another one. A member may limit the streams
+//! of a connection with `--max-concurrent-streams`, and calls beyond the limit wait. So watches take only a quarter of the streams of
+//! the proxy's main connections, and the proxy opens more connections for the others.
 
-use std::collections::HashMap;
 use std::sync::{Arc, OnceLock, Weak};
 
-use client::{Client, Watcher};
+use client::Client;
 use inbound::descriptors::{self, Permit, Reserve};
 use locks::Mutex;
-use tonic::metadata::{Ascii, MetadataValue};
 
 /// The additional connections take at most this fraction of the file descriptors. Further streams wait until others have ended.
 const DESCRIPTORS_DIVISOR: usize = 8;
@@ -22,13 +20,6 @@ pub(super) struct StreamClient {
     _descriptors: Vec<Permit>,
 }
 
-/// The stream for the watches of one token. It ends with its last watch.
-#[derive(Debug)]
-pub(super) struct SharedStream {
-    pub(super) watcher: Watcher,
-    _connection: Arc<StreamClient>,
-}
-
 /// Chooses the client for each stream. The reference count of a client is the number of its streams.
 #[derive(Debug)]
 pub(super) struct Connections {
@@ -37,31 +28,12 @@ pub(super) struct Connections {
     additional: Mutex<Vec<Weak<StreamClient>>>,
     /// Made on first use, since most members have no limit.
     reserve: OnceLock<Reserve>,
-    by_token: Mutex<HashMap<Option<MetadataValue<Ascii>>, Weak<SharedStream>>>,
 }
 
 impl Connections {
     pub(super) fn new(main: Client) -> Self {
         let main = Arc::new(StreamClient { client: main, _descriptors: Vec::new() });
-        let (additional, reserve, by_token) = Default::default();
-        Self { main, additional, reserve, by_token }
-    }
-
-    /// Returns the stream for a watch with this token. Keep the result until the watch has ended.
-    pub(super) fn stream(
-        &self,
-        token: Option<MetadataValue<Ascii>>,
-    ) -> client::Result<Arc<SharedStream>> {
-        if let Some(stream) = self.by_token.lock().get(&token).and_then(Weak::upgrade) {
-            return Ok(stream);
-        }
-        let connection = self.get()?;
-        let watcher = connection.client.clone().with_token(token.clone()).watcher();
-        let stream = Arc::new(SharedStream { watcher, _connection: connection });
-        let mut by_token = self.by_token.lock();
-        by_token.retain(|_, stream| stream.strong_count() > 0);
-        by_token.insert(token, Arc::downgrade(&stream));
-        Ok(stream)
+        Self { main, additional: Mutex::default(), reserve: OnceLock::new() }
     }
 
     /// Returns the client for one more stream. Keep the result until the stream has ended.

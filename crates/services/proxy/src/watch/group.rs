@@ -19,8 +19,9 @@ use std::sync::Arc;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
+use tonic::metadata::{Ascii, MetadataValue};
 
-use super::connections::SharedStream;
+use super::connections::StreamClient;
 use super::watcher::Watcher;
 use super::{Range, WatchGroups, is_token_refusal};
 
@@ -154,7 +155,7 @@ impl Group {
 
     /// Starts a broadcast for a watcher, with the token of its user.
     fn begin(&mut self, watcher: Watcher) {
-        let stream = self.watch_groups.connections.stream(watcher.token.clone());
+        let (connection, token) = (self.watch_groups.connections.get(), watcher.token.clone());
         self.last_number += 1;
         let number = self.last_number;
         let request = WatchCreateRequest {
@@ -165,7 +166,8 @@ impl Group {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        let pump = tokio::spawn(pump(stream, request, number, self.inputs.clone())).abort_handle();
+        let pump = tokio::spawn(pump(connection, token, request, number, self.inputs.clone()))
+            .abort_handle();
         self.broadcasts.push(Broadcast {
             number,
             start_revision: watcher.start_revision,
@@ -287,16 +289,20 @@ async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i
     }
 }
 
-/// Runs a watch of the cluster and sends its responses to the group. A slow group delays no other watch of the stream, because
-/// `client::Watch` has a queue of its own.
+/// Runs a watch of the cluster and sends its responses to the group. It has a gRPC stream of its own, so other
+/// watches cannot delay it, and it ends as soon as the last watcher has left.
 async fn pump(
-    stream: client::Result<Arc<SharedStream>>,
+    connection: client::Result<Arc<StreamClient>>,
+    token: Option<MetadataValue<Ascii>>,
     request: WatchCreateRequest,
     number: u64,
     inputs: mpsc::Sender<Input>,
 ) {
-    let watch = match &stream {
-        Ok(stream) => stream.watcher.watch(request).await,
+    let watch = match &connection {
+        Ok(connection) => {
+            let watcher = connection.client.clone().with_token(token).watcher();
+            watcher.watch(request).await
+        }
         Err(error) => Err(error.clone()),
     };
     match watch {
