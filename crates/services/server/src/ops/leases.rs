@@ -337,7 +337,9 @@ pub(crate) fn time_to_live_as_leader(
     };
     let Some(ttl) = times.remaining else { return LeaseLookup::NotPrimary };
     drop(lessor);
-    let keys = keys.into_iter().map(bytes::Bytes::from_owner).collect();
+    // One buffer for all keys saves an allocation for each.
+    let mut joined = bytes::Bytes::from(keys.concat());
+    let keys = keys.iter().map(|key| joined.split_to(key.len())).collect();
     let granted_ttl = times.granted;
     LeaseLookup::Found(LeaseTimeToLiveResponse { header: None, id: id.0, ttl, granted_ttl, keys })
 }
