@@ -34,7 +34,7 @@ pub(crate) struct Arguments {
     #[arg(long, num_args = 1..)]
     rows: Vec<String>,
     /// The usual size: the number of keys, leases, watchers or calls.
-    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u16).range(100..))]
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u16).range(100..))]
     size: u16,
     /// Parent of all files.
     #[arg(long, default_value = ".")]

@@ -24,6 +24,8 @@ const CLIENTS: usize = 8;
 /// A tool is repeated until it has used this much CPU time, because the kernel reports that in ticks of 10 ms.
 const TOOL_SECONDS_MIN: f64 = 0.4;
 const TOOL_RUNS_MAX: u32 = 100;
+/// A member commits its database 100 ms after a burst of writes. That work belongs to the preparation.
+const COMMIT_WAIT: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -134,6 +136,9 @@ impl<'a> Session<'a> {
 
     pub(super) async fn measure(mut self) -> Result<Cost> {
         self.run_all(&self.row.prepare).await?;
+        if matches!(self.row.counted, Counted::Member) && !self.row.prepare.is_empty() {
+            tokio::time::sleep(COMMIT_WAIT).await;
+        }
         let (work, children) = (&self.row.work, process::children_seconds()?);
         self.memory = PeakMemory::start(Vec::new());
         let cpu_seconds = match self.row.counted {
