@@ -37,12 +37,12 @@ pub fn by_cause(mut findings: Vec<Finding>) -> Vec<Cause> {
 }
 
 fn explains(cause: &Finding, finding: &Finding) -> bool {
-    let is_effect = match finding.check {
-        Check::Alarm if finding.evidence.ends_with(NOSPACE) => {
-            [Check::DiskSpace, Check::Quota].contains(&cause.check)
-        }
-        Check::Alarm => cause.check == Check::Damage,
-        check => effects(cause.check).contains(&check),
+    let is_effect = if finding.check != Check::Alarm {
+        effects(cause.check).contains(&finding.check)
+    } else if finding.evidence.ends_with(NOSPACE) {
+        [Check::DiskSpace, Check::Quota].contains(&cause.check)
+    } else {
+        cause.check == Check::Damage
     };
     is_effect || cause.check == finding.check
 }

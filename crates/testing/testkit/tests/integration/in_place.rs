@@ -291,7 +291,7 @@ fn join_by_hand(site: &mut Site, program: &std::path::Path, reason: &str) {
     let steps = succeeds(site, 1, RESET, reason);
     let commands = Vec::from_iter(steps.lines().filter_map(|line| line.strip_prefix("  etcdctl ")));
     let [add, promote] = commands[..] else { panic!("{steps}") };
-    assert!(steps.contains("as in step 1:\n  etcdctl member promote"), "{steps}");
+    assert!(steps.contains("on the machine of step 1:\n  etcdctl member promote"), "{steps}");
     site.ctl(0, add).unwrap();
     site.start_program(1, program, &flags, &[]);
     site.wait_until(1, "it is promoted", || site.ctl(0, promote).is_ok());
