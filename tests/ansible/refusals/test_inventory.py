@@ -79,18 +79,29 @@ class Inventory(Cluster):
     def test_repeated_key_is_refused(self):
         sources = [str(self.put("hosts", "[etcd]\nm1 retcd_name=a"))]
         self.put("group_vars/web.yml", "port: 80\nport: !vault x")
-        written.entries(sources)
+        groups = {"etcd": ["m1"], "web": ["m1"]}
+        written.entries(sources, groups)
         no_dash = "retcd_applications:\n  - name: a\n    roles: [root]\n    name: b"
         for text in ["retcd_applications: []\nretcd_applications: []", "etcd:\n  vars: {retcd_timeout: 9}\n  vars: {a: b}", no_dash]:
             self.put("group_vars/etcd.yml", text)
             with self.refusing("a second time"):
-                written.entries(sources)
+                written.entries(sources, groups)
 
     def test_entries_of_all_files_are_found(self):
         source = self.put("etcd.yml", "etcd:\n  vars:\n    retcd_applications:\n      - name: a")
         other = self.put("group_vars/etcd.yml", "retcd_applications: [{name: b}]\nusers: [{name: c}]")
         self.put("group_vars/etcd.yml.bak", "retcd_applications: [{name: d}]")
-        self.assertEqual(written.entries([str(source)]), {"a": f"{source}, line 4", "b": f"{other}, line 1"})
+        self.assertEqual(written.entries([str(source)], {"etcd": ["m1"]}), {"a": f"{source}, line 4", "b": f"{other}, line 1"})
+
+    def test_entries_of_other_clusters_do_not_count(self):
+        groups = {"etcd": ["db.example.org"], "production": ["db.example.org", "w1"], "web": ["w1"]}
+        own = ["group_vars/all", "group_vars/etcd/access.yml", "group_vars/production.yaml", "host_vars/db.example.org"]
+        for name in [*own, "group_vars/staging.yml", "group_vars/web/etcd.yml", "host_vars/w1.yml"]:
+            self.put(name, f"retcd_applications: [{{name: {name}}}]")
+        entry = "{retcd_applications: [{name: other}]}"
+        source = self.put("etcd.yml", f"all: {{children: {{web: {{vars: {entry}, hosts: {{w1: {entry}}}}}}}}}")
+        for path in [source, self.directory]:
+            self.assertEqual(sorted(written.entries([str(path)], groups)), own)
 
     def test_group_vars_beside_an_importing_playbook_get_a_warning(self):
         playbooks = [str(self.put("site.yml"))]

@@ -16,7 +16,7 @@ NO_FILES = ["", "default", "stdout", "stderr", "systemd/journal", "/dev/stdout",
 class ActionModule(Action):
     def act(self, task_vars: Result) -> Result:
         hosts = self.hosts(task_vars)
-        entries = written.entries(task_vars["ansible_inventory_sources"])
+        entries = written.entries(task_vars["ansible_inventory_sources"], task_vars["groups"])
         secrets = Secrets(hosts[0].options)
         if not self._task.check_mode:
             lock.acquire(secrets.pki, str(secrets.state.get("id", "")))
