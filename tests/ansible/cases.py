@@ -221,6 +221,34 @@ def bad_change(admin: Admin) -> None:
             admin.check_voters(MEMBERS)
 
 
+def unnoticed_faults(admin: Admin) -> None:
+    """A member still serves with a proxy that fails, and with keys that it could not read at its next start."""
+    # Nothing listens on this port of the member's own machine.
+    admin.set_vars(retcd_environment={"HTTPS_PROXY": "http://127.0.0.1:3128"})
+    with admin.restarting(1):
+        require("proxyconnect" in admin.play("apply", fails_with="cannot connect to its running peers"), "the cause is not named")
+    with admin.restarting(0):
+        admin.play("apply", fails_with="cannot connect to its running peers")
+    admin.set_vars(retcd_environment={"NO_PROXY": "10.4.7.0/24"})
+    with admin.writing(), admin.restarting(3):
+        admin.play("apply")
+
+    # `rsync -a` leaves the owner and the modes of the admin machine.
+    read_permissions = "stat -c '%n %U %G %a' /etc/etcd/pki /etc/etcd/pki/* /etc/etcd/runtime.yaml"
+    before = {name: admin.network[name].run(read_permissions) for name in MEMBERS}
+    admin.network["etcd-1"].run("chown -R 4321:4321 /etc/etcd/pki; chmod -R go= /etc/etcd/pki")
+    admin.network["etcd-2"].run("chmod 700 /etc/etcd/pki")
+    admin.network["etcd-3"].run("chmod 644 /etc/etcd/pki/peer-key.pem /etc/etcd/runtime.yaml")
+    with admin.restarting(0):
+        require(cluster.has_changes(admin.play("apply")), "the run reports no change")
+    for name in MEMBERS:
+        after = admin.network[name].run(read_permissions)
+        require(after == before[name], f"{name} has these permissions:\n{after}")
+    admin.check_second_run()
+    admin.network["etcd-1"].run("systemctl restart etcd")
+    retry(lambda: admin.check_voters(MEMBERS))
+
+
 def killed(admin: Admin) -> None:
     install_and_describe(admin, layer.DEB)
     database = "var/lib/etcd/default/member/snap/db"
@@ -449,6 +477,7 @@ CASES = [
     Case(upgrade, "empty"),
     Case(grow, members=5),
     Case(bad_change),
+    Case(unnoticed_faults),
     Case(killed, "empty"),
     Case(certificates),
     Case(member_down),

@@ -75,6 +75,7 @@ class Cluster(Case):
             "defaults": {},
             "runtime": "",
             "files": {},
+            "wrong_permissions": [],
             "client_ca": "",
             "record": {},
             "crls": {},

@@ -35,10 +35,10 @@ class Access(Case):
             self.changes_left -= 1
         return machine.run("etcdctl", f"--endpoints={self.url}", "--command-timeout=60s", *words, variables={"PATH": os.environ["PATH"]})
 
-    def apply(self, may_end=True, written=None, **entries):
+    def apply(self, why_keep="", written=None, **entries):
         """Returns the warnings."""
         applications = [{"name": name, "read": [], "readwrite": [], "roles": []} | entry for name, entry in entries.items()]
-        params = {"enable": False, "root_user": "admin", "may_end": may_end, "written": written or {}, "applications": applications}
+        params = {"enable": False, "root_user": "admin", "why_keep": why_keep, "written": written or {}, "applications": applications}
         module = mock.Mock(params=params, check_mode=False)
         access.grant(module)
         return " ".join(call.args[0] for call in module.warn.call_args_list)
@@ -65,8 +65,8 @@ class Access(Case):
     def test_access_ends_only_on_purpose_and_also_after_a_lock_out(self):
         self.apply(shop={"read": ["/shop/"]}, admin={"roles": ["root"]})
         self.by_hand("user delete shop", "user add shop --no-password", "user grant-role shop shop")
-        with self.refusing("would end the access of shop ('/shop/')"):
-            self.apply(may_end=False)
+        with self.refusing("would end the access of shop ('/shop/'), but there is no list."):
+            self.apply(why_keep="there is no list.")
         self.assertIn("shop", self.state()[0])
         self.assertIn("ends the access of shop", self.apply())
         self.assertEqual(self.state()[0], {"admin": {"admin", "root"}})

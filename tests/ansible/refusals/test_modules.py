@@ -53,6 +53,47 @@ class Modules(Case):
             with self.refusing(text):
                 member.wait_until_serving(*timeouts)
 
+    def test_only_links_from_the_member_to_running_peers_count(self):
+        def check(own, peer, third=()):
+            facts = {"a": own and {"links": [own]}, "b": peer, "c": {"links": list(third)}}
+            doctor.return_value = json.dumps({"members": [{"id": name, "name": name, "facts": one} for name, one in facts.items()]})
+            member.check_links("a")
+
+        self.stub(machine.Etcdctl, "__init__", return_value=None)
+        doctor = self.stub(machine.Etcdctl, "__call__")
+        working = {"to": "b", "is_up": True, "rtt_seconds": 0.001, "error": None}
+        failing = {"to": "b", "is_up": False, "rtt_seconds": None, "error": "proxyconnect: refused"}
+        for peer, third in [({"links": []}, []), (None, [working])]:
+            with self.refusing("b: proxyconnect: refused."):
+                check(failing, peer, third)
+        with self.refusing("does not report its links"):
+            check(None, {"links": []})
+        check(failing, None, [failing])
+        check(failing, {"links": [], "refuses_clients": True, "is_short_of_space": True})
+        check(working, {"links": [failing | {"to": "a"}]}, [failing])
+        # The original etcd, and its etcdctl.
+        check(failing | {"error": None}, {"links": []})
+        doctor.return_value = ""
+        member.check_links("a")
+
+    def test_permissions_are_restored_without_a_reload_and_not_in_a_shared_directory(self):
+        runtime, foreign_key = self.put("runtime.yaml", "same"), self.put("company-key.pem")
+        self.stub(shutil, "chown")
+        self.stub(Path, "owner", return_value="root")
+        self.stub(Path, "group", return_value="etcd")
+        self.stub(files.signal, "signal")
+        self.stub(machine, "ETC", new=self.directory)
+        self.stub(files, "RUNTIME", new=runtime)
+        etcdctl = self.stub(machine, "Etcdctl")
+        for path, mode in [(self.directory, 0o700), (runtime, 0o600), (foreign_key, 0o600)]:
+            path.chmod(mode)
+        for is_shared, mode in [(True, 0o700), (False, 0o750)]:
+            new = {str(runtime): base64.b64encode(b"same")}
+            called = module(files=new, data_dirs=[], adopted_dirs=[], is_shared=is_shared, reload=True)
+            self.assertEqual([files.write_files(called)["changed"] for _ in range(2)], [True, False])
+            self.assertEqual([path.stat().st_mode & 0o777 for path in (self.directory, runtime, foreign_key)], [mode, 0o640, 0o600])
+        etcdctl.assert_not_called()
+
     def test_refused_reload_brings_back_the_old_files(self):
         runtime = self.put("runtime.yaml", "old")
         self.stub(shutil, "chown")

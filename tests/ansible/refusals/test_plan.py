@@ -164,6 +164,7 @@ class RunningCluster(Cluster):
         self.plan()
         self.secrets().etcdutl("snapshot", "keygen", str(key))
         self.refuses("backup.key lacks")
+        self.refuses("under retcd_settings")
         key.unlink()
         for info in self.infos.values():
             info["runtime"] = ""
@@ -218,8 +219,28 @@ class RunningCluster(Cluster):
         self.refuses_return_before("finish")
 
     def test_only_a_list_in_a_known_inventory_may_end_access(self):
-        for variables, expected in [({}, False), ({"applications": []}, True), ({"applications": [], "accept_pki": True}, False)]:
-            self.assertEqual(self.plan(**variables).may_end_access, expected)
+        self.assertEqual(self.plan(applications=[]).why_keep_access, "")
+        self.assertIn("`retcd_applications: []` ends the access of every application", self.plan().why_keep_access)
+        for variables in [{}, {"applications": []}]:
+            reason = self.plan(accept_pki=True, **variables).why_keep_access
+            self.assertIn("without retcd_accept_pki", reason)
+            self.assertNotIn("[]", reason)
+
+    def test_member_that_cannot_connect_is_first_and_holds_up_only_restarts(self):
+        self.infos["m1"]["unreached_peers"] = ["m2"]
+        self.assertEqual([self.plan(goal).order[0] for goal in ["apply", "restart"]], ["m1", "m1"])
+        self.assertIn("m1 could not connect to m2", " ".join(self.plan().warnings))
+        self.assertFalse(self.plan().hosts["m1"].needs_link_check)
+        self.infos["m3"]["running_digest"] = "old"
+        self.assertTrue(self.plan().hosts["m1"].needs_link_check)
+
+    def test_file_is_sent_for_its_permissions_and_for_those_of_a_directory_that_is_not_shared(self):
+        files = self.secrets().member_files("m1")
+        key = "/etc/etcd/pki/peer-key.pem"
+        for wrong, is_shared, expected in [(key, True, {key}), ("/etc/etcd/pki", False, set(files)), ("/etc/etcd/pki", True, set())]:
+            self.infos["m1"]["wrong_permissions"] = [wrong]
+            self.assertEqual(set(self.survey().machine("m1").needs(files, is_shared)), expected)
+            self.assertFalse(self.plan().hosts["m1"].needs_restart)
 
     def test_member_that_was_set_up_by_hand(self) -> None:
         del self.infos["m2"]["settings"][DIGEST]
@@ -228,6 +249,7 @@ class RunningCluster(Cluster):
     def test_no_quorum(self):
         self.rows.clear()
         self.refuses("has no quorum", "restart")
+        self.refuses("stop all members, run the playbook retcd.cluster.prepare", "restart")
 
     def test_machine_with_a_new_name_replaces_a_lost_one(self):
         self.lose("m3")

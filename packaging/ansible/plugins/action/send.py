@@ -47,7 +47,7 @@ class ActionModule(Action):
             if not self._task.check_mode:
                 record = outdated.record(survey, max(outdated.history(survey)))
                 files = {str(RUN_RECORD): json.dumps(record, sort_keys=True).encode()} | files
-        changed = files if machine.is_foreign else machine.lacks(files)
+        changed = files if machine.is_foreign else machine.needs(files, survey.secrets.is_external)
         arguments["files"] = {path: base64.b64encode(content).decode() for path, content in changed.items()}
         return self._call("files", arguments, task_vars) if changed else {"changed": False}
 

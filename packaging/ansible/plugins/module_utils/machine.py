@@ -6,6 +6,7 @@ import json
 import os
 import re
 import shutil
+import stat
 import subprocess
 import tempfile
 import time
@@ -44,10 +45,17 @@ GID = 2379
 # This variable of the member has a checksum of all settings that need a restart. Comparing it with that of the running process finds a
 # restart that an interrupted run still owes.
 DIGEST = "RETCD_SETTINGS_DIGEST"
+# A run changes the settings of a running member only in that member's turn, which needs a quorum.
+AFTER_WRONG_SETTING = (
+    "If a wrong setting has cost the quorum, correct the inventory, stop all members, run the playbook retcd.cluster.prepare, and start "
+    "all members."
+)
 NO_QUORUM = (
     "The machines are prepared, but the cluster has no quorum. The playbook then starts no member, because one may have data from before "
-    "a recovery. Run `etcdctl doctor` on a member, start the right ones, and run the playbook again."
+    f"a recovery. Run `etcdctl doctor` on a member, start the right members, and run the playbook again. {AFTER_WRONG_SETTING}"
 )
+FILE_MODE = 0o640
+DIRECTORY_MODE = 0o750
 # The names of the files by which the machines prove that they share the backup directory.
 PROBE_PREFIX = ".retcd-probe-"
 
@@ -119,7 +127,7 @@ def read(path: Path) -> bytes:
         return b""
 
 
-def write(path: Path, content: bytes, mode: int = 0o640) -> None:
+def write(path: Path, content: bytes, mode: int = FILE_MODE) -> None:
     """Replaces a file atomically. It belongs to root and the group etcd."""
     with tempfile.NamedTemporaryFile(dir=path.parent, prefix=".", delete=False) as file:
         try:
@@ -132,6 +140,21 @@ def write(path: Path, content: bytes, mode: int = 0o640) -> None:
         except OSError:
             os.unlink(file.name)
             raise
+
+
+def has_wrong_permissions(path: Path) -> bool:
+    """Whether the owner, the group or the mode is not what the playbooks give a file or a directory. A missing path has nothing wrong."""
+    try:
+        found = (path.owner(), path.group(), stat.S_IMODE(path.stat().st_mode))
+    except FileNotFoundError:
+        return False
+    except KeyError:
+        # The ID has no name on this machine.
+        return True
+    # Each installation of the rpm leaves the directory like this.
+    if path == ETC and found == ("root", "root", 0o755):
+        return False
+    return found != ("root", "etcd", DIRECTORY_MODE if path.is_dir() else FILE_MODE)
 
 
 def parse_variables(text: str) -> dict[str, str]:
@@ -224,3 +247,23 @@ class Etcdctl:
         """Returns the endpoints that serve a linearizable read. A member with an alarm still does, and still votes."""
         rows = json.loads(self("--write-out=json", "--command-timeout=3s", "endpoint", "health", check=False) or "[]")
         return {row["endpoint"] for row in rows if row["health"] or row.get("error", "").startswith("Active Alarm")}
+
+    def broken_links(self, name: str) -> dict[str, str] | None:
+        """Returns the running peers to which the member `name` cannot connect, each with the error. None if the member does not answer.
+
+        The original etcd reports no such error, and its etcdctl has no doctor.
+        """
+        try:
+            rows = json.loads(self("--write-out=json", "doctor", check=False))["members"]
+        except ValueError:
+            return {}
+        facts = {row["id"]: row["facts"] for row in rows if row["facts"]}
+        own = next((row["facts"] for row in rows if row["name"] == name), None)
+        if not own:
+            return None
+        running = {*facts, *(link["to"] for one in facts.values() for link in one["links"] if link["is_up"])}
+        # A member with a full disk closes its connections on purpose.
+        running -= {peer for peer, one in facts.items() if one.get("refuses_clients") and one.get("is_short_of_space")}
+        names = {row["id"]: row["name"] or row["id"] for row in rows if row["id"] in running}
+        failed = (link for link in own["links"] if link["error"] and link["rtt_seconds"] is None)
+        return {names[link["to"]]: link["error"] for link in failed if link["to"] in names}

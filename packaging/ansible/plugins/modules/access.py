@@ -26,7 +26,7 @@ description:
 options:
   enable: {type: bool, default: false, description: Turns on authentication.}
   root_user: {type: str, default: root, description: The user in the members' certificates for the role C(root).}
-  may_end: {type: bool, default: false, description: Allows deleting the users of missing entries.}
+  why_keep: {type: str, required: true, description: Why the users of missing entries must stay. If it is empty they are deleted.}
   written: {type: dict, default: {}, description: The place of each entry in the inventory's files. Such an entry is not deleted.}
   applications: {type: list, elements: dict, default: [], description: As in C(retcd_applications).}
 author: The retcd authors
@@ -94,11 +94,8 @@ def end_access(changes: Changes, params: Result, users: dict[str, list[str]], ro
                 "retcd_applications, and another has replaced that list. Move the entry to the other list, or delete it."
             )
             continue
-        if not params["may_end"]:
-            changes.mistakes.append(
-                f"The inventory would end {access}, but it has no retcd_applications, or this run has retcd_accept_pki. Add the entry. "
-                "To end its access instead, run the playbook with a list that lacks it, such as `retcd_applications: []`."
-            )
+        if params["why_keep"]:
+            changes.mistakes.append(f"The inventory would end {access}, but {params['why_keep']}")
             continue
         # The playbooks themselves work as that user.
         if name != params["root_user"]:
@@ -186,7 +183,7 @@ if __name__ == "__main__":
     ARGUMENTS = {
         "enable": {"type": "bool", "default": False},
         "root_user": {"type": "str", "default": "root"},
-        "may_end": {"type": "bool", "default": False},
+        "why_keep": {"type": "str", "required": True},
         "written": {"type": "dict", "default": {}},
         "applications": {"type": "list", "elements": "dict", "default": []},
     }

@@ -18,6 +18,7 @@ module: files
 short_description: Write files that only root and the member can read
 description:
   - M(retcd.cluster.send) calls it, so that no secret is an argument of a task.
+  - It also restores the owner and the mode of the files and of their directories.
 options:
   files: {type: dict, required: true, description: The content of each path in base64.}
   data_dirs: {type: list, elements: str, default: [], description: Directories to create for the member.}
@@ -31,7 +32,12 @@ author: The retcd authors
 def write_files(module: AnsibleModule) -> Result:
     new = {Path(path): base64.b64decode(content) for path, content in module.params["files"].items()}
     old = {path: machine.read(path) for path in new if machine.read(path) != new[path] or module.params["adopted_dirs"]}
-    result = {"changed": bool(old), "diff": [describe(path, old[path], new[path]) for path in old]}
+    directories = sorted({machine.ETC, *(path.parent for path in new)})
+    managed = [*new, *([] if module.params["is_shared"] else directories)]
+    wrong = [path for path in managed if path not in old and machine.has_wrong_permissions(path)]
+    diff = [describe(path, old[path], new[path]) for path in old]
+    diff += [{"prepared": f"restore the owner and the mode of {path}"} for path in wrong]
+    result = {"changed": bool(diff), "diff": diff}
     if module.check_mode:
         return result
 
@@ -39,18 +45,20 @@ def write_files(module: AnsibleModule) -> Result:
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     if module.params["adopted_dirs"]:
         foreign.retire(module.params["adopted_dirs"])
-    for directory in sorted({machine.ETC, *(path.parent for path in old)}):
+    for directory in directories:
         if module.params["is_shared"]:
             directory.mkdir(exist_ok=True)
             continue
         directory.mkdir(parents=True, exist_ok=True)
         shutil.chown(directory, "root", "etcd")
-        directory.chmod(0o750)
+        directory.chmod(machine.DIRECTORY_MODE)
     for name in module.params["data_dirs"]:
         Path(name).mkdir(0o700, parents=True, exist_ok=True)
         shutil.chown(name, "etcd", "etcd")
-    for path in old:
-        machine.write(path, new[path])
+    # A new file instead of chown, which would follow a link to a file of somebody else.
+    for path, content in new.items():
+        if path in old or path in wrong:
+            machine.write(path, content)
     if module.params["reload"] and RUNTIME in old:
         try:
             machine.Etcdctl()("config", "reload")

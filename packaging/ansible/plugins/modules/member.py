@@ -18,7 +18,7 @@ description:
   - C(enabled) starts it at boot. C(disabled) stops it, and does not start it at boot.
   - C(bootstrapped) starts it as a new cluster of one.
   - C(in_quorum) waits until its cluster has a quorum.
-  - C(serving) enables and starts it, and waits until it serves.
+  - C(serving) enables and starts it, and waits until it serves and can connect to its running peers.
   - C(spare) checks that the others keep a quorum without it.
   - C(backed_up) takes a backup, and reads it back.
 options:
@@ -42,6 +42,8 @@ BOOTSTRAP_SETTINGS = Path("/run/retcd-bootstrap.env")
 SPARE_SECONDS = 10
 # How long the members may need to find each other, with new certificates or after a corrected setting.
 QUORUM_SECONDS = 30
+# Enough for a peer that is just starting or stopping.
+LINK_SECONDS = 15
 
 
 def change(module: AnsibleModule) -> Result:
@@ -76,6 +78,7 @@ def change(module: AnsibleModule) -> Result:
         end_bootstrap()
         start(module.params["replaces_pid"])
         wait_until_serving(timeout, timeout)
+        retry(LINK_SECONDS, lambda: check_links(machine.own_settings()["ETCD_NAME"]))
     after = machine.service()
     return {"changed": any(before.get(name) != after.get(name) for name in ["MainPID", "UnitFileState"])}
 
@@ -89,6 +92,20 @@ def check_spare(endpoints: list[str], certificates: dict[str, str], name: str) -
     if len(others) - len(down) <= len(voters) // 2:
         remedy = f"First bring back or replace {', '.join(down)}" if down else "First grow the cluster to three members"
         raise Refusal(f"{name} was not stopped, because the cluster would lose its quorum. {remedy}.")
+
+
+def check_links(name: str) -> None:
+    """A member that can dial nobody still serves while its peers dial it. If all members become like that, the cluster stops."""
+    broken = Etcdctl().broken_links(name)
+    if broken is None:
+        raise Refusal(f"{name} does not report its links, so the playbook changes no further member. Run `etcdctl doctor` on {name}.")
+    if broken:
+        errors = machine.as_sentences([f"{peer}: {error}" for peer, error in sorted(broken.items())])
+        raise Refusal(
+            f"{name} cannot connect to its running peers, so the playbook changes no further member. {errors} If retcd_environment "
+            "names a proxy, list all members in NO_PROXY there. Otherwise check firewalls and peer certificates. Then run the playbook "
+            "again. If a peer has a wrong setting, first apply the corrected inventory to that peer with --limit."
+        )
 
 
 def start(replaces_pid: int) -> None:

@@ -78,6 +78,7 @@ def inspect(module: AnsibleModule) -> Result:
         "defaults": hide_secrets(defaults),
         "runtime": read(RUNTIME).decode(errors="replace"),
         "files": {str(path): hashlib.sha256(read(path)).hexdigest() for path in files},
+        "wrong_permissions": [str(path) for path in [machine.ETC, PKI, *files] if machine.has_wrong_permissions(path)],
         "client_ca": read(PKI / "client-ca.pem").decode(errors="replace"),
         "record": json.loads(read(machine.RUN_RECORD) or "{}"),
         "crls": {str(path): base64.b64encode(read(path)).decode() for path in PKI.glob("*.crl")},
@@ -87,6 +88,8 @@ def inspect(module: AnsibleModule) -> Result:
     }
     if pid and has_data and (not is_foreign or "foreign" in adoption):
         info |= ask_member(etcdctl, certificates)
+    if "members" in info and not is_foreign:
+        info["unreached_peers"] = sorted(etcdctl.broken_links(settings.get("ETCD_NAME", "")) or {})
     return {"changed": False, "info": info}
 
 

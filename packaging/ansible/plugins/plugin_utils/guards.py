@@ -180,5 +180,5 @@ def check_backup_key(survey: Survey, machine: Machine) -> None:
         if member.has_data and recipients and not has_own_key and set(keys).isdisjoint(recipients.split(",")):
             raise Refusal(
                 f"the backups are encrypted for {recipients}, which {survey.secrets.key} lacks. Use the newest copy of that file. If that "
-                f"is lost, add the setting `backup-recipient: {keys[-1]}` for one run."
+                f"is lost, add `backup-recipient: {keys[-1]}` under retcd_settings for one run."
             )

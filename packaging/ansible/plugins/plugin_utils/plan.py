@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from uuid import uuid4
 
-from ..module_utils.machine import CREDENTIALS, NO_QUORUM, Refusal, Result, hide_secrets
+from ..module_utils.machine import AFTER_WRONG_SETTING, CREDENTIALS, NO_QUORUM, Refusal, Result, hide_secrets
 from . import external, guards
 from .secrets import Command
 from .settings import Settings, needing_restart
@@ -36,6 +36,8 @@ class HostPlan:
     certificates: dict[str, str]
     needs_package: bool = False
     needs_restart: bool = False
+    # It could not connect to a running peer, and this run restarts members. So its turn checks it, even without a restart.
+    needs_link_check: bool = False
     has_new_store: bool = False
     # The ID under which the cluster has this member at another address.
     moved_id: str = ""
@@ -57,8 +59,8 @@ class Plan:
     order: list[str]
     applications: list[Result]
     root_user: str
-    # Whether a missing entry means that somebody has deleted it. An inventory that was written again may simply lack it.
-    may_end_access: bool
+    # Why a missing entry does not end its access, and what to do. Empty if a missing entry means that somebody has deleted it.
+    why_keep_access: str
     # What etcdutl does on the control machine.
     commands: list[Command] = field(default_factory=list)
     # This run creates the cluster; this run or an interrupted one does.
@@ -94,7 +96,7 @@ def make(survey: Survey, goal: str) -> Plan:
         order=[machine.host.host for machine in order],
         applications=survey.options["applications"],
         root_user=survey.root_user(),
-        may_end_access=survey.options["has_applications"] and not survey.options["accept_pki"],
+        why_keep_access=why_keep_access(survey),
     )
     if goal == "remove_member":
         plan_removal(survey, plan)
@@ -110,13 +112,30 @@ def make(survey: Survey, goal: str) -> Plan:
     return plan
 
 
+def why_keep_access(survey: Survey) -> str:
+    """An inventory that was written again may simply lack an entry."""
+    if survey.options["accept_pki"]:
+        return (
+            "a run with retcd_accept_pki ends no access. Add the entry to retcd_applications. To end this access instead, run the "
+            "playbook again without retcd_accept_pki."
+        )
+    if not survey.options["has_applications"]:
+        return (
+            "the inventory has no retcd_applications. Add that list, with an entry for each application and person that keeps its "
+            "access. The empty list `retcd_applications: []` ends the access of every application and person."
+        )
+    return ""
+
+
 def turn(survey: Survey, machine: Machine) -> tuple[bool, ...]:
     """A member that is down or failing comes first: it may have stopped the last run, and the others need it for their restarts.
 
+    A member that cannot connect to its peers is next, for the same reasons.
     Replacements follow, and then new members, because the cluster may accept none while one is down. The leader is last.
     """
     row = survey.row(machine.host)
-    return machine.is_running and bool(row.get("is_serving")), not machine.has_data, not row, bool(machine.info.get("is_leader"))
+    is_serving = machine.is_running and bool(row.get("is_serving"))
+    return is_serving, not machine.unreached_peers, not machine.has_data, not row, bool(machine.info.get("is_leader"))
 
 
 def describe(survey: Survey, machine: Machine) -> HostPlan:
@@ -142,7 +161,7 @@ def describe(survey: Survey, machine: Machine) -> HostPlan:
 
 def require_quorum(survey: Survey) -> None:
     if not survey.members:
-        raise Refusal("The cluster has no quorum. Run `etcdctl doctor` on a member, and see docs/outage.md.")
+        raise Refusal(f"The cluster has no quorum. Run `etcdctl doctor` on a member, and see docs/outage.md. {AFTER_WRONG_SETTING}")
 
 
 def plan_cluster(survey: Survey, plan: Plan, may_start: bool) -> None:
@@ -170,6 +189,11 @@ def plan_cluster(survey: Survey, plan: Plan, may_start: bool) -> None:
         wanted = survey.settings(machine.host)
         guards.check_change(survey, machine, wanted)
         plan_member(survey, plan, machine, wanted)
+    has_restarts = any(own.is_running and own.needs_restart for own in plan.hosts.values())
+    for machine in survey.targets:
+        if peers := ", ".join(machine.unreached_peers):
+            plan.hosts[machine.host.host].needs_link_check = has_restarts
+            plan.warnings.append(f"Before this run, {machine.host.name} could not connect to {peers}. `etcdctl doctor` shows the cause.")
     plan.awaited = plan.order[:1] if plan.is_new else [machine.host.host for machine in survey.targets if machine.is_running]
     plan.obstacle = "" if plan.is_new else find_obstacle(survey, plan)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -47,6 +48,11 @@ class Machine:
         """Whether this run is to adopt its member."""
         return "foreign" in self.info
 
+    @property
+    def unreached_peers(self) -> list[str]:
+        """The running members to which its member cannot connect."""
+        return list(self.info.get("unreached_peers", []))
+
     def flags(self) -> dict[str, str]:
         """Returns the flags in its files, or those that a foreign member has reported."""
         if self.is_foreign:
@@ -64,6 +70,15 @@ class Machine:
 
     def lacks(self, files: dict[str, bytes]) -> dict[str, bytes]:
         return {path: content for path, content in files.items() if self.info["files"].get(path) != hashlib.sha256(content).hexdigest()}
+
+    def needs(self, files: dict[str, bytes], is_shared: bool) -> dict[str, bytes]:
+        """Returns the files that it lacks, and those with a wrong owner or mode. Their directory counts too, unless it is shared."""
+        lacking, wrong = self.lacks(files), self.info["wrong_permissions"]
+        return {
+            path: content
+            for path, content in files.items()
+            if path in lacking or path in wrong or (not is_shared and os.path.dirname(path) in wrong)
+        }
 
 
 class Survey:

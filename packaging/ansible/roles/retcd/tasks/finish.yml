@@ -7,7 +7,7 @@
       retcd.cluster.access:
         enable: "{{ __retcd_plan.is_setup }}"
         root_user: "{{ __retcd_plan.root_user }}"
-        may_end: "{{ __retcd_plan.may_end_access }}"
+        why_keep: "{{ __retcd_plan.why_keep_access }}"
         written: "{{ __retcd_inventory.written_entries }}"
         applications: "{{ __retcd_plan.applications }}"
 

@@ -1,5 +1,5 @@
 ---
-# One member's turn. It ends when that member serves, so a failure leaves the later ones untouched.
+# One member's turn. It ends when that member serves and can connect to its running peers, so a failure leaves the later ones untouched.
 - name: Change a running member
   when: __retcd_host.is_running
   become: "{{ __retcd_host.become }}"
@@ -47,10 +47,10 @@
   when: __retcd_host.moved_id != ''
   become: "{{ __retcd_host.become }}"
 
-- name: Start or restart the member, and wait until it serves
+- name: Start or restart the member, and wait until it serves and reaches its peers
   retcd.cluster.member:
     state: serving
     replaces_pid: "{{ __retcd_host.pid if __retcd_host.needs_restart else 0 }}"
     timeout: "{{ __retcd_host.timeout }}"
-  when: __retcd_host.needs_restart or not __retcd_host.is_serving or not __retcd_host.is_enabled
+  when: __retcd_host.needs_restart or __retcd_host.needs_link_check or not __retcd_host.is_serving or not __retcd_host.is_enabled
   become: "{{ __retcd_host.become }}"
