@@ -6,6 +6,8 @@
 
 use std::cell::Cell;
 use std::io::{self, PipeReader, PipeWriter, Read as _};
+use std::pin::pin;
+use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
@@ -16,16 +18,26 @@ use tokio::net::tcp::{ReadHalf, WriteHalf};
 /// Most bytes of one step, and so of a buffer.
 const STEP_BYTES: usize = 256 << 10;
 
+/// A client that has finished sending can still get its response for this long. Without a limit, a hung member would keep two
+/// descriptors for each client that has given up. etcd's gateway closes the connection at once.
+const HALF_CLOSED_MAX: Duration = Duration::from_secs(5);
+
 thread_local! {
     /// A step takes the pipe, and puts it back only when it is empty again.
     static PIPE: Cell<Option<(PipeReader, PipeWriter)>> = const { Cell::new(None) };
 }
 
-/// Returns when both sides have finished sending, or at the first error.
+/// Returns when both sides have finished sending, at the first error, or [`HALF_CLOSED_MAX`] after one side has finished.
 pub(super) async fn both_ways(mut client: TcpStream, mut member: TcpStream) -> io::Result<()> {
     let ((from_client, to_client), (from_member, to_member)) = (client.split(), member.split());
-    tokio::try_join!(one_way(from_client, to_member), one_way(from_member, to_client))?;
-    Ok(())
+    let mut requests = pin!(one_way(from_client, to_member));
+    let mut responses = pin!(one_way(from_member, to_client));
+    let (first, other) = tokio::select! {
+        first = &mut requests => (first, responses),
+        first = &mut responses => (first, requests),
+    };
+    first?;
+    tokio::time::timeout(HALF_CLOSED_MAX, other).await.unwrap_or(Ok(()))
 }
 
 async fn one_way(from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> io::Result<()> {
@@ -82,6 +94,13 @@ mod tests {
         (client, member)
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn gateway_closes_a_connection_whose_client_has_left_a_hung_member() {
+        let (mut client, _hung) = connect().await;
+        client.shutdown().await.unwrap();
+        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
+    }
+
     #[tokio::test]
     async fn gateway_keeps_the_bytes_of_stalled_and_broken_connections_apart() {
         let bytes = Vec::from_iter((0..8_000_000_u32).flat_map(u32::to_le_bytes));
@@ -101,6 +120,9 @@ mod tests {
         let mut received = Vec::new();
         member.read_to_end(&mut received).await.unwrap();
         assert_eq!(received, b"request");
+
+        member.write_all(b"response").await.unwrap();
+        assert_eq!(client.read_u8().await.unwrap(), b'r');
 
         received.clear();
         stalled.read_to_end(&mut received).await.unwrap();

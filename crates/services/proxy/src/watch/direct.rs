@@ -4,7 +4,8 @@
 //! nor start a shared watch. So a session with a token opens a stream to the cluster at once, while the token is valid. [`Direct`]
 //! creates the later watches on that stream, where the member checks each of them. They are not shared.
 //!
-//! If that stream breaks while it has watches, the client's stream ends, and the client resumes with a new token.
+//! If that stream breaks while it has watches, the client's stream ends, and the client resumes with a new token. A stream without
+//! watches is reopened. If the token has expired by then, the next new watch ends the client's stream in the same way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use tokio::time::{Instant, sleep_until};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
 
-use super::WatchGroups;
-use super::watcher::{resume_with_new_token, split};
+use super::watcher::{NeedsToken, split};
+use super::{WatchGroups, is_token_refusal};
 use crate::upstream::status_of;
 
 /// Pause before a stream without watches is reopened.
@@ -27,9 +28,6 @@ const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 
 /// Longest wait for the confirmation of a stream's first watch.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Longest wait for a client to take its queued responses, before its stream ends.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The session's handle of the task that owns the stream to the cluster. Dropping it closes that stream.
 pub(super) struct Direct {
@@ -51,12 +49,11 @@ impl Direct {
     pub(super) fn open(
         token: MetadataValue<Ascii>,
         watch_groups: Arc<WatchGroups>,
-        queue: mpsc::Sender<WatchResponse>,
-        end: mpsc::Sender<Status>,
+        (queue, end, needs_token): (mpsc::Sender<WatchResponse>, mpsc::Sender<Status>, NeedsToken),
     ) -> Self {
         let (commands, inbox) = mpsc::channel(1);
         let relay = Relay { watch_groups, queue, inbox, watches: BTreeMap::new(), creating: None };
-        Self { commands, task: tokio::spawn(relay.run(token, end)).abort_handle() }
+        Self { commands, task: tokio::spawn(relay.run(token, end, needs_token)).abort_handle() }
     }
 
     /// Creates a watch, and queues its confirmation. Returns `None` if the client's stream is ending.
@@ -91,27 +88,35 @@ struct Relay {
 }
 
 impl Relay {
-    async fn run(mut self, token: MetadataValue<Ascii>, end: mpsc::Sender<Status>) {
-        while let Err(error) = self.one_stream(token.clone()).await {
+    async fn run(
+        mut self,
+        token: MetadataValue<Ascii>,
+        end: mpsc::Sender<Status>,
+        needs_token: NeedsToken,
+    ) {
+        let mut is_reopened = false;
+        while let Err(error) = self.one_stream(token.clone(), is_reopened).await {
             if self.watches.is_empty() && self.creating.is_none() {
+                is_reopened = true;
                 tokio::time::sleep(REOPEN_PAUSE).await;
                 continue;
             }
-            let is_denied = error.code() == Code::PermissionDenied;
-            if !is_denied {
-                // The status would overtake the queued responses, and the member's last ones tell the client where to resume.
-                let emptied = self.queue.reserve_many(self.queue.max_capacity());
-                let _ = tokio::time::timeout(FLUSH_TIMEOUT, emptied).await;
+            // Each fails if the client's stream is already ending.
+            if error.code() == Code::PermissionDenied {
+                let _ = end.try_send(status_of(&error));
+            } else {
+                let _ = needs_token.set(());
             }
-            // Fails if the stream is already ending for another reason.
-            let _ =
-                end.try_send(if is_denied { status_of(&error) } else { resume_with_new_token() });
             return;
         }
     }
 
     /// Serves commands and responses until the stream breaks. Returns `Ok` when the session has ended.
-    async fn one_stream(&mut self, token: MetadataValue<Ascii>) -> client::Result<()> {
+    async fn one_stream(
+        &mut self,
+        token: MetadataValue<Ascii>,
+        is_reopened: bool,
+    ) -> client::Result<()> {
         let connection = self.watch_groups.connections.get()?;
         let client = connection.client.clone().with_token(Some(token));
         let (sender, mut stream) = client.watch_stream().await?;
@@ -132,7 +137,12 @@ impl Relay {
                 response = stream.message() => {
                     is_accepted = true;
                     let ended = || client::Error::rpc(Code::Unavailable, "the stream is closed");
-                    self.pass_on(response?.ok_or_else(ended)?).await;
+                    let response = response?.ok_or_else(ended)?;
+                    // The first stream would have accepted this watch, because the member remembers the user of a stream.
+                    if is_reopened && response.created && is_token_refusal(&response.cancel_reason) {
+                        return Err(client::Error::rpc(Code::Unavailable, "the token has expired"));
+                    }
+                    self.pass_on(response).await;
                 }
             }
         }

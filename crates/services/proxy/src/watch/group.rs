@@ -32,6 +32,8 @@ pub(super) enum Input {
     Joined(Box<Watcher>),
     /// The watcher with this number is no longer wanted. The sender, if there is one, gets the header of its last response.
     Left(u64, Option<oneshot::Sender<ResponseHeader>>),
+    /// The stream of the watcher with this number is ending. The sender is dropped when the watcher has sent its resume point.
+    Resuming(u64, oneshot::Sender<()>),
     /// A response or an error from the broadcast with this number.
     Responded(u64, Box<client::Result<WatchResponse>>),
     /// The broadcast with this number has ended.
@@ -117,7 +119,17 @@ impl Group {
     async fn handle(&mut self, input: Input) {
         match input {
             Input::Joined(watcher) => self.join(*watcher).await,
-            Input::Left(number, reply) => self.leave(number, reply),
+            Input::Left(number, reply) => {
+                if let Some((watcher, reply)) = self.remove(number).zip(reply) {
+                    // Fails if the session has ended.
+                    let _ = reply.send(watcher.header);
+                }
+            }
+            Input::Resuming(number, _done) => {
+                if let Some(mut watcher) = self.remove(number) {
+                    watcher.send_resume_point().await;
+                }
+            }
             Input::Responded(number, outcome) => {
                 let Some(at) = self.broadcasts.iter().position(|b| b.number == number) else {
                     return;
@@ -182,18 +194,13 @@ impl Group {
         });
     }
 
-    fn leave(&mut self, number: u64, reply: Option<oneshot::Sender<ResponseHeader>>) {
-        for broadcast in &mut self.broadcasts {
-            if let Some(at) = broadcast.watchers.iter().position(|w| w.number == number) {
-                let watcher = broadcast.watchers.swap_remove(at);
-                if let Some(reply) = reply {
-                    // Fails if the session has ended.
-                    let _ = reply.send(watcher.header);
-                }
-                break;
-            }
-        }
+    fn remove(&mut self, number: u64) -> Option<Watcher> {
+        let removed = self.broadcasts.iter_mut().find_map(|broadcast| {
+            let at = broadcast.watchers.iter().position(|w| w.number == number)?;
+            Some(broadcast.watchers.swap_remove(at))
+        });
         self.broadcasts.retain(|broadcast| !broadcast.watchers.is_empty());
+        removed
     }
 
     /// Passes a response on to the watchers. Returns `None` if the broadcast has no watchers left.
@@ -282,7 +289,7 @@ async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i
         // The broadcast was resumed with the token of its first watcher, which may have expired long ago. Or authentication was
         // turned on, and the client may have a password.
         if broadcast.is_confirmed && is_token_refusal(reason) {
-            watcher.ask_to_resume();
+            watcher.ask_to_resume().await;
         } else {
             watcher.cancel(reason, compact_revision).await;
         }

@@ -43,10 +43,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use locks::{Mutex, MutexGuard};
 use memory::Pool;
-use proto::etcdserverpb::{ResponseHeader, WatchRequest, WatchResponse};
+use proto::etcdserverpb::{WatchRequest, WatchResponse};
 use proto::mvccpb::Event;
 use rpc::errors::Error;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::kv;
@@ -129,17 +129,12 @@ impl WatchGroups {
         }
     }
 
-    /// Removes a watcher from the group of its range. The group sends the header of the watcher's last response to `reply`.
-    async fn leave(
-        &self,
-        range: &Range,
-        number: u64,
-        reply: Option<oneshot::Sender<ResponseHeader>>,
-    ) {
+    /// Sends an input that removes a watcher to the group of its range.
+    async fn leave(&self, range: &Range, input: Input) {
         let group = self.lock().get(range).cloned();
         if let Some(group) = group {
             // A group that is ending has no watchers.
-            let _ = group.send(Input::Left(number, reply)).await;
+            let _ = group.send(input).await;
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
@@ -12,7 +13,7 @@ use tonic::{Status, Streaming};
 
 use super::direct::Direct;
 use super::group::Input;
-use super::watcher::Watcher;
+use super::watcher::{NeedsToken, Watcher};
 use super::{Range, Service, WatchGroups, is_token_refusal};
 use crate::kv;
 use crate::leader::Tracker;
@@ -21,6 +22,9 @@ use crate::users::Principal;
 
 /// `watch_id` in the response to a rejected create request.
 const NO_WATCH: i64 = -1;
+
+/// Longest wait for a client to take its queued responses, before its stream ends.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Source of the watchers' numbers, which are unique in the process.
 static LAST_NUMBER: AtomicU64 = AtomicU64::new(0);
@@ -34,6 +38,7 @@ pub(super) struct Session {
     watch_groups: Arc<WatchGroups>,
     queue: mpsc::Sender<WatchResponse>,
     end: mpsc::Sender<Status>,
+    needs_token: NeedsToken,
     /// The watchers by watch id. A watcher that the cluster canceled stays here until the client cancels it too.
     watchers: BTreeMap<i64, Place>,
     next_id: i64,
@@ -59,9 +64,9 @@ impl Session {
         end: mpsc::Sender<Status>,
     ) -> Self {
         let groups = &service.watch_groups;
-        let direct = caller
-            .token()
-            .map(|token| Direct::open(token, Arc::clone(groups), queue.clone(), end.clone()));
+        let needs_token = NeedsToken::default();
+        let ways = (queue.clone(), end.clone(), Arc::clone(&needs_token));
+        let direct = caller.token().map(|token| Direct::open(token, Arc::clone(groups), ways));
         Self {
             direct,
             principal: service.users.principal(caller.identity()),
@@ -71,6 +76,7 @@ impl Session {
             watch_groups: Arc::clone(&service.watch_groups),
             queue,
             end,
+            needs_token,
             watchers: BTreeMap::new(),
             next_id: 0,
         }
@@ -80,6 +86,7 @@ impl Session {
     pub(super) async fn run(mut self, requests: Streaming<WatchRequest>) {
         let needs_leader = self.caller.needs_leader();
         let (leader, queue, end) = (self.leader.clone(), self.queue.clone(), self.end.clone());
+        let needs_token = Arc::clone(&self.needs_token);
         let leader_lost = async {
             match needs_leader {
                 true => leader.lost().await,
@@ -94,13 +101,35 @@ impl Session {
                 let _ = end.try_send(Error::NoLeader.into());
             }
             () = queue.closed() => {}
+            () = needs_token.wait() => {}
             StreamEnded = self.serve(requests) => {}
+        }
+        if needs_token.initialized() {
+            // A client that does not read gets only the status.
+            let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.send_resume_points()).await;
+            let reason = "grpc-proxy: cannot resume the watches without a valid token; resume them";
+            // Clients open a new stream after this status. Fails if the stream is already ending for another reason.
+            let _ = end.try_send(Status::unavailable(reason));
         }
         for place in std::mem::take(&mut self.watchers).into_values() {
             if let Place::Group(number, range) = place {
-                self.watch_groups.leave(&range, number, None).await;
+                self.watch_groups.leave(&range, Input::Left(number, None)).await;
             }
         }
+    }
+
+    /// Tells the client where to resume each shared watch. Returns when the queue is empty, because a status would overtake the queue.
+    async fn send_resume_points(&self) {
+        for place in self.watchers.values() {
+            if let Place::Group(number, range) = place {
+                let (done, is_done) = oneshot::channel();
+                self.watch_groups.leave(range, Input::Resuming(*number, done)).await;
+                // The group drops the sender.
+                let _ = is_done.await;
+            }
+        }
+        // Fails if the client has gone.
+        let _ = self.queue.reserve_many(self.queue.max_capacity()).await;
     }
 
     /// Handles requests until the client disconnects. A client that has sent its last request can still receive events.
@@ -175,7 +204,7 @@ impl Session {
         loop {
             let number = LAST_NUMBER.fetch_add(1, Ordering::Relaxed);
             let (created, is_created) = oneshot::channel();
-            let ways = (self.queue.clone(), self.end.clone());
+            let ways = (self.queue.clone(), self.end.clone(), Arc::clone(&self.needs_token));
             let token = self.caller.token();
             let watcher = Watcher::new((number, watch_id), &request, header, token, ways, created);
             self.watchers.insert(watch_id, Place::Group(number, range.clone()));
@@ -212,7 +241,7 @@ impl Session {
             (Some(Place::Direct), None) | (None, _) => return Ok(()),
         };
         let (reply, header) = oneshot::channel();
-        self.watch_groups.leave(&range, number, Some(reply)).await;
+        self.watch_groups.leave(&range, Input::Left(number, Some(reply))).await;
         // If the cluster canceled the watcher, the client has been told already.
         let Ok(header) = header.await else { return Ok(()) };
         let response = WatchResponse {

@@ -1,10 +1,12 @@
 //! A watcher of a client: its options, the next revision that it has to see, and the queue to the client.
 
+use std::sync::Arc;
+
 use prost::Message as _;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use proto::mvccpb::{Event, event::EventType};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{SetOnce, mpsc, oneshot};
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::metadata::{Ascii, MetadataValue};
@@ -43,10 +45,8 @@ pub(super) fn split(mut events: Vec<Event>) -> Vec<Vec<Event>> {
     parts
 }
 
-/// Ends a stream whose watches the proxy cannot resume. Clients open a new stream after this status.
-pub(super) fn resume_with_new_token() -> Status {
-    Status::unavailable("grpc-proxy: cannot resume the watches without a valid token; resume them")
-}
+/// Set when the proxy cannot resume a watch of a client's stream, because the token has expired. The session then ends that stream.
+pub(super) type NeedsToken = Arc<SetOnce<()>>;
 
 /// See the module.
 #[derive(Debug)]
@@ -59,6 +59,8 @@ pub(super) struct Watcher {
     pub(super) start_revision: i64,
     /// Next revision that the client has to see.
     pub(super) next_revision: i64,
+    /// Where the client would resume: `next_revision` at the last response.
+    told_revision: i64,
     /// Revision of the cluster when the session checked the permission.
     pub(super) known_revision: i64,
     wants_puts: bool,
@@ -73,6 +75,7 @@ pub(super) struct Watcher {
     queue: mpsc::Sender<WatchResponse>,
     /// Ends the client's stream.
     end: mpsc::Sender<Status>,
+    needs_token: NeedsToken,
     /// Notified when the response to the create request is in the client's queue.
     created: Option<oneshot::Sender<()>>,
 }
@@ -83,7 +86,7 @@ impl Watcher {
         request: &WatchCreateRequest,
         header: ResponseHeader,
         token: Option<MetadataValue<Ascii>>,
-        (queue, end): (mpsc::Sender<WatchResponse>, mpsc::Sender<Status>),
+        (queue, end, needs_token): (mpsc::Sender<WatchResponse>, mpsc::Sender<Status>, NeedsToken),
         created: oneshot::Sender<()>,
     ) -> Self {
         let filters = |filter: FilterType| request.filters.contains(&filter.into());
@@ -97,6 +100,7 @@ impl Watcher {
             watch_id,
             start_revision: request.start_revision,
             next_revision,
+            told_revision: next_revision,
             known_revision: header.revision,
             wants_puts: !filters(FilterType::Noput),
             wants_deletes: !filters(FilterType::Nodelete),
@@ -107,6 +111,7 @@ impl Watcher {
             token,
             queue,
             end,
+            needs_token,
             created: Some(created),
         }
     }
@@ -155,9 +160,19 @@ impl Watcher {
     }
 
     /// Ends the client's stream, so that it resumes its watches with a new token.
-    pub(super) fn ask_to_resume(&self) {
-        // Fails if the stream is already ending for another reason.
-        let _ = self.end.try_send(resume_with_new_token());
+    pub(super) async fn ask_to_resume(&mut self) {
+        self.send_resume_point().await;
+        // Fails if another watcher has asked already.
+        let _ = self.needs_token.set(());
+    }
+
+    /// Tells the client how far it has seen all events. Otherwise the client would resume a quiet watch at a revision that may be compacted.
+    /// A client that knows this already gets no message, because it has not asked for one.
+    pub(super) async fn send_resume_point(&mut self) {
+        if self.told_revision < self.next_revision {
+            self.header.revision = self.next_revision - 1;
+            self.post(self.empty()).await;
+        }
     }
 
     /// Handles a progress notification: all events up to the revision in the header have been delivered. Returns
@@ -242,6 +257,7 @@ impl Watcher {
     }
 
     async fn post(&mut self, response: WatchResponse) -> bool {
+        self.told_revision = self.next_revision;
         match timeout(SLOW_LIMIT, self.queue.send(response)).await {
             Ok(Ok(())) => true,
             Ok(Err(_)) => false,
@@ -279,7 +295,10 @@ mod tests {
         let (queue, responses) = mpsc::channel(8);
         let (end, _) = mpsc::channel(1);
         let (created, _) = oneshot::channel();
-        (Watcher::new((1, 0), request, header(10), None, (queue, end), created), responses)
+        (
+            Watcher::new((1, 0), request, header(10), None, (queue, end, Arc::default()), created),
+            responses,
+        )
     }
 
     #[tokio::test]
@@ -337,7 +356,8 @@ mod tests {
         let (end, mut ended) = mpsc::channel(1);
         let (created, _) = oneshot::channel();
         let request = WatchCreateRequest::default();
-        let mut watcher = Watcher::new((1, 0), &request, header(10), None, (queue, end), created);
+        let mut watcher =
+            Watcher::new((1, 0), &request, header(10), None, (queue, end, Arc::default()), created);
         assert!(watcher.events(&header(11), &[event(11, EventType::Put)]).await);
         assert!(!watcher.events(&header(12), &[event(12, EventType::Put)]).await);
         assert!(ended.recv().await.is_some());

@@ -194,6 +194,62 @@ async fn health_is_true_with_authentication() {
     assert!(status.contains("200"), "{status} {body}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_with_an_expired_token_learn_where_to_resume_after_a_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let key = folder.path().join("key");
+    std::fs::write(&key, "0123456789abcdef0123456789abcdef").unwrap();
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=5s", key.display());
+    let program = programs::ours().unwrap().etcd;
+    let options = testkit::member::Options::new(&program, &folder.path().join("data"));
+    let options = options.with(&["--bcrypt-cost=4", &jwt]);
+    let ports = testkit::member::Ports::reserve().unwrap();
+    let start = || {
+        let member = Member::spawn_at(&options, &ports).unwrap();
+        member.wait_ready().unwrap();
+        member
+    };
+    let cluster = Cluster { member: start(), _folder: folder };
+    let proxy = cluster.proxy().await;
+    enable_auth(&cluster).await;
+    let root = log_in(proxy.client().await, "root").await;
+    let watch_of = |key: &'static str| WatchCreateRequest { key: key.into(), ..Default::default() };
+    let (idle, mut idle_events) = root.watch_stream().await.unwrap();
+    idle_events.opened().await.unwrap();
+    let (watches, mut events) = root.watch_stream().await.unwrap();
+    for key in ["a", "b"] {
+        watches.create(watch_of(key)).await.unwrap();
+        assert!(within("creation", events.message()).await.unwrap().unwrap().created);
+    }
+    let revision = root.put("other", "v").await.unwrap().header.unwrap().revision;
+    root.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    within("expiry", async {
+        while root.get("k").await.is_ok() {
+            pause().await;
+        }
+    })
+    .await;
+
+    cluster.member.stop().unwrap();
+    let _member = start();
+    let mut resume_points = Vec::new();
+    let end = loop {
+        match within("response", events.message()).await {
+            Ok(response) => {
+                resume_points.extend(response.map(|r| (r.watch_id, r.header.unwrap().revision)));
+            }
+            Err(end) => break end,
+        }
+    };
+    resume_points.sort_unstable();
+    assert_eq!(resume_points, [(0, revision), (1, revision)]);
+    assert!(end.to_string().contains("resume them"), "{end}");
+
+    idle.create(watch_of("a")).await.unwrap();
+    let end = within("end", idle_events.message()).await.unwrap_err();
+    assert!(end.to_string().contains("resume them"), "{end}");
+}
+
 #[tokio::test]
 async fn streams_outlive_their_token_but_not_their_user() {
     let folder = tempfile::tempdir().unwrap();
