@@ -17,6 +17,10 @@ use crate::operand::{self, Operand};
 
 /// A part of the reason for a failed connection, and its explanation, which follows the endpoint. The first row that fits counts.
 const CAUSES: &[(&str, &str)] = &[
+    (
+        "proxyconnect",
+        "cannot be reached through the proxy. Repair the proxy, or list the endpoint's host in NO_PROXY.",
+    ),
     ("connection refused", "refuses connections. Start the member, or correct --endpoints."),
     ("no such host", "has a host name that DNS does not know. Correct --endpoints."),
     ("unreachable", "cannot be reached. Check --endpoints and the routes."),

@@ -297,7 +297,13 @@ fn commit(pki: Pki, folder: &str, next: &str) -> Outcome {
 
 fn copy_note<'a>(kind: &str, paths: impl Iterator<Item = &'a Path>) -> String {
     let lines: String = paths.map(|path| format!("  {}\n", path.display())).collect();
-    if lines.is_empty() { lines } else { format!("Copy these {kind} to their machines:\n{lines}") }
+    if lines.is_empty() {
+        lines
+    } else {
+        format!(
+            "These {kind} have changed:\n{lines}If Ansible manages the members, let the playbook send the members' {kind}, at the step of the manual that says so. Copy all other {kind} to their machines yourself. A member's user must be able to read its files.\n"
+        )
+    }
 }
 
 fn rotation_note(pki: &Pki, folder: &str) -> String {

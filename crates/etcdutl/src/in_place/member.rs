@@ -217,8 +217,8 @@ impl Stopped {
         let others = recovery::steps_on_other_machines(&peer_urls(self.config()));
         print(&format!(
             "\nNext, on this machine:\n  {}\nDo not restore or recover the other members. Run these commands on each of the other \
-             machines, whether or not it has old data. Use the name of the unit or manifest on that machine:{}\nLast, restart the \
-             applications, because they may have cached writes that are lost.\n",
+             machines, whether or not it has old data. If the unit or manifest has another name there, change the name:{}\nLast, restart \
+             the applications, because they may have cached writes that are lost.\n",
             self.installed.start_command(),
             steps::lines_elsewhere(&self.installed, &others)
         ))

@@ -53,8 +53,8 @@ pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
         if !invocation.arguments.is_empty() {
             return Err(Failure::error(format!(
                 "nothing was changed, because {} is a cluster of one already, and such a cluster cannot take writes from other \
-                 directories. To keep this cluster, run:\n  {}\nTo recover again, and lose the writes since the first recovery, add: \
-                 --skip-own-data {}/old-TIME",
+                 directories. To keep this cluster, run:\n  {}\nTo recover again, and lose this cluster's writes, add: --skip-own-data \
+                 {}/old-TIME",
                 member.config().name,
                 member.installed.start_command(),
                 member.config().data_dir.display()

@@ -216,8 +216,9 @@ fn describe(member: &Stopped, own: &OwnData, working: &Working, plan: &ResetPlan
     };
     lines.extend(finding.map(|finding| {
         format!(
-            "{finding}\nIf you need those later writes, stop all members, and run the recovery on this member instead. You then lose the \
-             writes of the new cluster."
+            "{finding}\nAfter a restore to an earlier time, such writes are expected, and you can continue. If you need those later \
+             writes, stop all members, and run `etcdutl recover --in-place --discard-later-cluster` on this member instead. You then \
+             lose the writes of the new cluster."
         )
     }));
     lines.extend(describe_lack_of_room(member, working));

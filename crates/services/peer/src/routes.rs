@@ -185,8 +185,9 @@ impl Transport {
                 count,
                 reason = %conflict,
                 advice = "Decide which data to keep. If restored members have that data and a quorum, stop each other member, and run \
-                          `etcdutl reset` there. Otherwise stop all members, and restore each from the same file. `etcdctl doctor` names \
-                          the members, and the command for giving up a restore",
+                          `etcdutl reset` there. If only one member has that data, stop all members, and run \
+                          `etcdutl recover --in-place` on that member. If a snapshot file has it, stop all members, and restore each \
+                          member from that file. `etcdctl doctor` names the members, and the command for giving up a restore",
                 "refused a member whose data does not continue the same restore"
             );
         }

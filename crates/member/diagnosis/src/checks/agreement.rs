@@ -120,9 +120,9 @@ pub fn diagnose_old_and_new(
         return None;
     }
     let mut diagnosis = Diagnosis::default();
-    let advice = "First check which cluster has your keys. Do not judge by the revision, because every recovery adds a billion to it. \
-        Stop all members of the wrong cluster, because clients that reach them get other data. Then run this command on each stopped \
-        member. The command moves the member's data aside, and deletes nothing";
+    let advice = "First check which cluster has the latest values of your keys. Do not judge by the revision, because every recovery \
+        adds a billion to it. Stop all members of the wrong cluster, because clients that reach them get other data. Then run this \
+        command on each stopped member. The command moves the member's data aside, and deletes nothing";
     diagnosis.found(Problem {
         check: Check::SplitCluster,
         severity: Critical,

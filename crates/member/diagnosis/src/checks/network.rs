@@ -84,7 +84,8 @@ fn links(cluster: &Cluster, out: &mut Diagnosis) {
         let summary = member.map_or("a link between two members is broken".to_owned(), |member| {
             format!("the links of {} are broken", member.label())
         });
-        let advice = "Check firewalls, routes, the MTU and peer certificates, in both directions. Then check again";
+        let advice = "Check firewalls, routes, the MTU and peer certificates, in both directions. If the members have a proxy variable, \
+            list all members in NO_PROXY. Then check again";
         // Heartbeats still pass such a link, so raft does not work around it.
         let loses_entries = broken
             .iter()

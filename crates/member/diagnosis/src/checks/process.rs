@@ -82,8 +82,8 @@ fn disk_space(
                 Vec::from_iter(kept_bytes.iter().map(describe)).join(" and ")
             )
         }
-        None => "Delete the files of other programs from the volume, or enlarge the volume or its quota. If the database takes the \
-            space, delete keys, compact and defragment. Never delete a file of the member".to_owned(),
+        None => "Delete files that you do not need from the volume, or enlarge the volume or its quota. If the database takes the space, \
+            delete keys, compact and defragment. Never delete a file of the member".to_owned(),
     };
     out.found(Problem {
         check: Check::DiskSpace,
@@ -145,7 +145,11 @@ fn restart(cluster: &Cluster, member: &Member, facts: &Facts, out: &mut Diagnosi
                 Critical,
                 "Put the directory back, or correct its permissions. If the directory is lost, replace the member. Then check again",
             ),
-            _ => (Warning, "Correct the file before the member restarts. Then check again"),
+            _ => (
+                Warning,
+                "Correct the file before the member restarts. The member's user must be able to read the file. Then check \
+                again",
+            ),
         };
         out.found(Problem {
             check: Check::Restart,

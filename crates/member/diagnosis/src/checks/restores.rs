@@ -86,8 +86,9 @@ fn fix(cluster: &Cluster, pairs: &[Pair<'_>], refused: &[&Member]) -> Fix {
     let names = labels(refused.iter().copied());
     Fix {
         advice: format!(
-            "If the members that serve have the wrong data, {RESTORE_ALL}. If they have the right data, stop {names}, run this command \
-             there, and follow the steps that it prints. The command moves the old data aside, and deletes nothing"
+            "If you need the data of {names} instead, stop all members, and run etcdutl recover --in-place there. If a snapshot file has \
+             the right data, {RESTORE_ALL}. If the members that serve have the right data, stop {names}, run this command there, and \
+             follow the steps that it prints. The command moves the old data aside, and deletes nothing"
         ),
         command: if gives_up_restore {
             "etcdutl reset --skip-revision-check"

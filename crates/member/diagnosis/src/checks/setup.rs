@@ -23,7 +23,7 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
                 member: Some(member),
                 summary: format!("{} cannot load its --{flag}", member.label()),
                 evidence: error.clone(),
-                advice: "Correct the file before the member restarts. Then check again",
+                advice: "Correct the file before the member restarts. The member's user must be able to read the file. Then check again",
                 command: cluster.recheck(),
             });
         }

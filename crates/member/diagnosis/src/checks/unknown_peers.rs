@@ -34,10 +34,10 @@ pub(super) fn check(cluster: &Cluster, out: &mut Diagnosis) {
     let names = labels(dialled);
     let caller = caller_urls.first().unwrap_or(&"PEER_URL_OF_A_CALLER");
     let advice = format!(
-        "Clients can get different data from the two clusters, so first check which cluster has your keys. If {names} restarted empty, \
-         stop it, and run `etcdutl reset --peer {caller}` on its machine. If {names} was recovered or restored, stop the members that \
-         dial it, and run `etcdutl reset` on their machines. If those members are an unrelated cluster, remove {names} from that \
-         cluster's member list. Then check again"
+        "Clients can get different data from the two clusters, so first check which cluster has your keys. If the cluster of {names} was \
+         recovered or restored, leave that cluster running. Stop the members that dial it, and run `etcdutl reset` on their machines. \
+         Only if the cluster of {names} restarted empty and lacks your keys, stop its members, and run `etcdutl reset --peer {caller}` \
+         on their machines. If those members are an unrelated cluster, remove {names} from that cluster's member list. Then check again"
     );
     out.found(Problem {
         check: Check::SplitCluster,

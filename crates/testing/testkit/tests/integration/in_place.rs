@@ -795,3 +795,12 @@ fn member_with_a_removal_record_of_0_4_joins_the_cluster_that_was_recovered_mean
     site.start(1, &[]);
     site.wait_for_voters(0, 2);
 }
+
+#[test]
+fn in_place_recover_refuses_a_database_whose_wal_is_elsewhere() {
+    let mut site = Site::running(2, &[]);
+    put(&site, 0, "v");
+    (0..2).for_each(|member| site.kill(member));
+    fs::rename(site.data(0).join("member/wal"), site.path("other-wal")).unwrap();
+    refuses(&site, 0, RECOVER, "add ETCD_WAL_DIR to its settings");
+}
