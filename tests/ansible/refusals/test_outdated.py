@@ -81,6 +81,13 @@ class Clones(Cluster):
             self.apply()
             self.assertEqual(self.history.read_text(), text)
 
+    def test_history_that_cannot_be_written_is_named(self):
+        self.history.unlink()
+        self.history.symlink_to(self.directory / "missing" / "history")
+        self.grant("/shop/", "/new/")
+        with self.assertRaisesRegex(Exception, "Cannot write .*writable copy of the inventory"):
+            self.apply()
+
     def test_history_with_a_conflict_and_other_line_ends_is_read(self):
         self.history.write_text(f"<<<<<<< HEAD\n{self.history.read_text()}=======\n", newline="\r\n")
         self.take_billing_away()

@@ -56,6 +56,22 @@ pub enum NotFound {
     /// Each of these lines selects one of several members.
     #[error("this machine has several members. Choose one:\n{}", .0.join("\n"))]
     Several(Vec<String>),
+    /// One file describes a member, and another may do so too. For example, it is the unit of a backup script or of a start script.
+    #[error(
+        "{} may run a member, but its settings are unknown. If this machine's member is the one in {}, repeat the command with:\n  \
+         --settings {}\nIf it is not: {why}",
+        file.display(),
+        other.display(),
+        quoted(other)
+    )]
+    MayBeAnother {
+        /// The file whose settings are unknown.
+        file: PathBuf,
+        /// The reason.
+        why: String,
+        /// The file of the known member.
+        other: PathBuf,
+    },
     /// The settings are invalid or incomplete.
     #[error("{}: {why}", file.display())]
     Unusable {
@@ -136,7 +152,12 @@ impl Installed {
     fn choose(host: &Host, files: &[PathBuf]) -> Result<Self, NotFound> {
         let mut members: Vec<Self> = Vec::new();
         for file in files {
-            let member = Self::read_on(host, file)?;
+            let member = match (Self::read_on(host, file), members.first()) {
+                (Err(NotFound::Unusable { file, why }), Some(other)) => {
+                    return Err(NotFound::MayBeAnother { file, why, other: other.file.clone() });
+                }
+                (member, _) => member?,
+            };
             if members.iter().all(|known| known.config.data_dir != member.config.data_dir) {
                 members.push(member);
             }

@@ -71,6 +71,10 @@ def extend_history(survey: Survey) -> bool:
     number = int(max([survey.last_record().get("run", "0"), *history(survey)])[:6]) + 1
     run = record(survey, f"{number:06} {datetime.now(timezone.utc):%FT%T.%fZ}")["run"]
     if is_new := run not in history(survey):
-        with survey.options["history"].open("a") as file:
-            file.write(f"{run}\n")
+        path = survey.options["history"]
+        try:
+            with path.open("a") as file:
+                file.write(f"{run}\n")
+        except OSError as error:
+            raise Refusal(f"Cannot write {path}: {error.strerror}. Run the playbook from a writable copy of the inventory.") from error
     return is_new

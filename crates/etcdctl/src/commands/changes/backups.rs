@@ -51,11 +51,15 @@ pub(super) fn list(invocation: &Invocation<'_>, selection: &Selection) -> Outcom
                 continue;
             }
         };
-        let other = if span.is_of_last_cluster { "" } else { " --allow-other-cluster" };
-        let undo = format!(
-            "--from-backup {}{other} --to-revision BEFORE --dry-run.\nThat reverts all later changes of these keys too, so read its list first",
-            shell_quote(&url)
-        );
+        let store = shell_quote(&url);
+        let undo = if span.is_of_last_cluster {
+            format!("--from-backup {store} {} --dry-run", super::UNDO)
+        } else {
+            format!(
+                "--from-backup {store} --allow-other-cluster --to-revision BEFORE --dry-run.\nThat reverts all later changes of these keys \
+                 too, so read its list first"
+            )
+        };
         let revisions = Span { first: span.first, last: span.last, is_compacted: false };
         report.finish(selection, &revisions, termination, &undo);
         if !is_json {

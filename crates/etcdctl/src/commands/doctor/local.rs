@@ -22,9 +22,9 @@ pub(super) fn find() -> Result<Option<Installation>, String> {
     let installed = match Installed::find() {
         Ok(installed) if installed.is_in_use() => installed,
         Ok(_) | Err(NotFound::Nowhere | NotFound::InPod | NotFound::Unused(_)) => return Ok(None),
-        Err(NotFound::Several(_)) => {
+        Err(NotFound::Several(_) | NotFound::MayBeAnother { .. }) => {
             return Err(
-                "it has several members, so give doctor the endpoints of a cluster".to_owned()
+                "it may have several members, so give doctor the endpoints of a cluster".to_owned()
             );
         }
         Err(error) => return Err(error.to_string()),

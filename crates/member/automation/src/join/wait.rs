@@ -58,7 +58,7 @@ pub enum Wait {
     #[error(
         "no running cluster was found, and --auto-join-bootstrap is false or --initial-cluster-state is existing. Start the other members. If \
          none has its data, stop one, and run `etcdutl snapshot restore --in-place` there. With Helm, install the release again instead, \
-         from a backup"
+         from a backup. To create a new, empty cluster, start the members with --initial-cluster-state=new"
     )]
     BootstrapForbidden,
     #[error(

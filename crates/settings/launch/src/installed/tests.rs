@@ -86,6 +86,14 @@ fn data_directory_is_never_guessed() {
 }
 
 #[test]
+fn unit_of_a_script_beside_the_member_is_refused_with_the_flag_that_selects_the_member() {
+    let unit = "[Service]\nExecStart=/usr/bin/etcd --data-dir DIR/data";
+    let error = choose(&[unit, "[Service]\nExecStart=/opt/backup.sh"]).err().unwrap();
+    let flag = error.lines().find(|line| line.starts_with("  --settings "));
+    assert!(flag.is_some_and(|flag| flag.ends_with("etcd0.service")), "{error}");
+}
+
+#[test]
 fn unused_unit_gives_way_to_a_pod_but_a_second_member_does_not() {
     let unit = "[Service]\nExecStart=/usr/bin/etcd --data-dir DIR/data";
     let member = choose(&[unit, POD]).unwrap();
