@@ -56,7 +56,7 @@ pub enum NotFound {
     /// Each of these lines selects one of several members.
     #[error("this machine has several members. Choose one:\n{}", .0.join("\n"))]
     Several(Vec<String>),
-    /// One file describes a member, and another may do so too. For example, it is the unit of a backup script or of a start script.
+    /// A second file may describe a member too. For example, that file is the unit of a backup script or of a start script.
     #[error(
         "{} may run a member, but its settings are unknown. If this machine's member is the one in {}, repeat the command with:\n  \
          --settings {}\nIf it is not: {why}",
