@@ -2,7 +2,9 @@
 
 import base64
 import json
+import errno
 import shutil
+from pathlib import Path
 from unittest import mock
 
 from ansible_collections.retcd.cluster.plugins.action import send
@@ -82,10 +84,15 @@ class Clones(Cluster):
             self.assertEqual(self.history.read_text(), text)
 
     def test_history_that_cannot_be_written_is_named(self):
-        self.history.unlink()
-        self.history.symlink_to(self.directory / "missing" / "history")
         self.grant("/shop/", "/new/")
-        with self.assertRaisesRegex(Exception, "Cannot write .*writable copy of the inventory"):
+        real_open = Path.open
+
+        def read_only(path, mode="r", *others, **named):
+            if mode == "a":
+                raise OSError(errno.EROFS, "Read-only file system")
+            return real_open(path, mode, *others, **named)
+
+        with mock.patch.object(Path, "open", read_only), self.assertRaisesRegex(Exception, "Cannot write .*history.txt: Read-only"):
             self.apply()
 
     def test_history_with_a_conflict_and_other_line_ends_is_read(self):
