@@ -23,6 +23,9 @@ use super::watcher::{NeedsToken, split};
 use super::{WatchGroups, is_token_refusal};
 use crate::upstream::status_of;
 
+/// `watch_id` in the response to a progress request.
+const ALL_WATCHES: i64 = -1;
+
 /// Pause before a stream without watches is reopened.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 
@@ -42,6 +45,8 @@ type Created = Result<(), String>;
 enum Command {
     Create(i64, WatchCreateRequest, oneshot::Sender<Created>),
     Cancel(i64, oneshot::Sender<()>),
+    /// The sender is dropped when the positions of the watches are in the client's queue.
+    Resuming(oneshot::Sender<()>),
 }
 
 impl Direct {
@@ -52,7 +57,14 @@ impl Direct {
         (queue, end, needs_token): (mpsc::Sender<WatchResponse>, mpsc::Sender<Status>, NeedsToken),
     ) -> Self {
         let (commands, inbox) = mpsc::channel(1);
-        let relay = Relay { watch_groups, queue, inbox, watches: BTreeMap::new(), creating: None };
+        let relay = Relay {
+            watch_groups,
+            queue,
+            inbox,
+            watches: BTreeMap::new(),
+            creating: None,
+            resuming: None,
+        };
         Self { commands, task: tokio::spawn(relay.run(token, end, needs_token)).abort_handle() }
     }
 
@@ -68,6 +80,15 @@ impl Direct {
         let (reply, canceled) = oneshot::channel();
         self.commands.send(Command::Cancel(id, reply)).await.ok()?;
         canceled.await.ok()
+    }
+
+    /// Asks the member for the position of the watches, and queues it for each. Returns at once if the stream to the member has ended.
+    pub(super) async fn send_resume_points(&self) {
+        let (done, is_done) = oneshot::channel();
+        if self.commands.send(Command::Resuming(done)).await.is_ok() {
+            // The task drops the sender.
+            let _ = is_done.await;
+        }
     }
 }
 
@@ -85,6 +106,8 @@ struct Relay {
     watches: BTreeMap<i64, (i64, Option<ResponseHeader>)>,
     /// The watch that the member has not confirmed yet.
     creating: Option<(i64, oneshot::Sender<Created>)>,
+    /// Present while the session waits for the position of the watches.
+    resuming: Option<oneshot::Sender<()>>,
 }
 
 impl Relay {
@@ -157,6 +180,10 @@ impl Relay {
                     (namespace.key(&request.key), namespace.end(&request.range_end));
                 sender.create(WatchCreateRequest { key, range_end, watch_id: 0, ..request }).await
             }
+            Command::Resuming(done) => {
+                self.resuming = Some(done);
+                sender.progress().await
+            }
             Command::Cancel(id, reply) => {
                 // If the member canceled the watch, the client has been told already.
                 let found = self.watches.extract_if(.., |_, (own, _)| *own == id).next();
@@ -190,6 +217,14 @@ impl Relay {
             };
             // Fails if the session has ended.
             let _ = reply.send(created);
+            return;
+        }
+        if let Some(_done) =
+            self.resuming.take_if(|_| response.watch_id == ALL_WATCHES && !response.canceled)
+        {
+            for (watch_id, _) in self.watches.values() {
+                self.post(WatchResponse { watch_id: *watch_id, ..response.clone() }).await;
+            }
             return;
         }
         let Some(watch) = self.watches.get_mut(&response.watch_id) else { return };

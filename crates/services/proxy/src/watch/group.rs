@@ -19,7 +19,6 @@ use std::sync::Arc;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
-use tonic::metadata::{Ascii, MetadataValue};
 
 use super::connections::StreamClient;
 use super::watcher::Watcher;
@@ -32,7 +31,7 @@ pub(super) enum Input {
     Joined(Box<Watcher>),
     /// The watcher with this number is no longer wanted. The sender, if there is one, gets the header of its last response.
     Left(u64, Option<oneshot::Sender<ResponseHeader>>),
-    /// The stream of the watcher with this number is ending. The sender is dropped when the watcher has sent its resume point.
+    /// The stream of the watcher with this number is ending. The sender is dropped when the watcher has sent its current position.
     Resuming(u64, oneshot::Sender<()>),
     /// A response or an error from the broadcast with this number.
     Responded(u64, Box<client::Result<WatchResponse>>),
@@ -65,6 +64,8 @@ struct Broadcast {
     /// Header of the last response.
     header: ResponseHeader,
     watchers: Vec<Watcher>,
+    /// The stream to the cluster, unless there is no connection.
+    upstream: Option<client::Watcher>,
     pump: AbortHandle,
 }
 
@@ -125,11 +126,7 @@ impl Group {
                     let _ = reply.send(watcher.header);
                 }
             }
-            Input::Resuming(number, _done) => {
-                if let Some(mut watcher) = self.remove(number) {
-                    watcher.send_resume_point().await;
-                }
-            }
+            Input::Resuming(number, done) => self.prepare_resume(number, done).await,
             Input::Responded(number, outcome) => {
                 let Some(at) = self.broadcasts.iter().position(|b| b.number == number) else {
                     return;
@@ -167,7 +164,11 @@ impl Group {
 
     /// Starts a broadcast for a watcher, with the token of its user.
     fn begin(&mut self, watcher: Watcher) {
-        let (connection, token) = (self.watch_groups.connections.get(), watcher.token.clone());
+        let stream = self.watch_groups.connections.get().map(|connection| {
+            let upstream = connection.client.clone().with_token(watcher.token.clone()).watcher();
+            (connection, upstream)
+        });
+        let upstream = stream.as_ref().ok().map(|(_, upstream)| upstream.clone());
         self.last_number += 1;
         let number = self.last_number;
         let request = WatchCreateRequest {
@@ -178,8 +179,7 @@ impl Group {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        let pump = tokio::spawn(pump(connection, token, request, number, self.inputs.clone()))
-            .abort_handle();
+        let pump = tokio::spawn(pump(stream, request, number, self.inputs.clone())).abort_handle();
         self.broadcasts.push(Broadcast {
             number,
             start_revision: watcher.start_revision,
@@ -190,8 +190,25 @@ impl Group {
                 || watcher.start_revision > watcher.known_revision,
             header: watcher.header,
             watchers: vec![watcher],
+            upstream,
             pump,
         });
+    }
+
+    /// Sends the watcher's known position, and asks the member for the current one: a quiet watch may not have heard from it for minutes.
+    async fn prepare_resume(&mut self, number: u64, done: oneshot::Sender<()>) {
+        for broadcast in &mut self.broadcasts {
+            let Some(watcher) = broadcast.watchers.iter_mut().find(|w| w.number == number) else {
+                continue;
+            };
+            watcher.send_resume_point().await;
+            if let Some(upstream) = &broadcast.upstream
+                && upstream.request_progress().await.is_ok()
+            {
+                watcher.resuming = Some(done);
+            }
+            return;
+        }
     }
 
     fn remove(&mut self, number: u64) -> Option<Watcher> {
@@ -287,8 +304,9 @@ impl Group {
 async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i64) {
     for mut watcher in std::mem::take(&mut broadcast.watchers) {
         // The broadcast was resumed with the token of its first watcher, which may have expired long ago. Or authentication was
-        // turned on, and the client may have a password.
-        if broadcast.is_confirmed && is_token_refusal(reason) {
+        // turned on, and the client may have a password. Or one member has passed the permission check, and a restarted member has
+        // forgotten the token.
+        if is_token_refusal(reason) {
             watcher.ask_to_resume().await;
         } else {
             watcher.cancel(reason, compact_revision).await;
@@ -299,17 +317,13 @@ async fn cancel_all(broadcast: &mut Broadcast, reason: &str, compact_revision: i
 /// Runs a watch of the cluster and sends its responses to the group. It has a gRPC stream of its own, so other
 /// watches cannot delay it, and it ends as soon as the last watcher has left.
 async fn pump(
-    connection: client::Result<Arc<StreamClient>>,
-    token: Option<MetadataValue<Ascii>>,
+    stream: client::Result<(Arc<StreamClient>, client::Watcher)>,
     request: WatchCreateRequest,
     number: u64,
     inputs: mpsc::Sender<Input>,
 ) {
-    let watch = match &connection {
-        Ok(connection) => {
-            let watcher = connection.client.clone().with_token(token).watcher();
-            watcher.watch(request).await
-        }
+    let watch = match &stream {
+        Ok((_connection, upstream)) => upstream.watch(request).await,
         Err(error) => Err(error.clone()),
     };
     match watch {

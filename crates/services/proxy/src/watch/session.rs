@@ -9,6 +9,7 @@ use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse};
 use rpc::errors::Error;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::timeout;
 use tonic::{Status, Streaming};
 
 use super::direct::Direct;
@@ -23,7 +24,7 @@ use crate::users::Principal;
 /// `watch_id` in the response to a rejected create request.
 const NO_WATCH: i64 = -1;
 
-/// Longest wait for a client to take its queued responses, before its stream ends.
+/// Longest wait before a stream ends: for the positions of its watches, and again for the client to take its queued responses.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Source of the watchers' numbers, which are unique in the process.
@@ -105,8 +106,10 @@ impl Session {
             StreamEnded = self.serve(requests) => {}
         }
         if needs_token.initialized() {
-            // A client that does not read gets only the status.
-            let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.send_resume_points()).await;
+            // After a timeout, the client resumes at an earlier position.
+            let _ = timeout(FLUSH_TIMEOUT, self.send_resume_points()).await;
+            // The status would overtake the queued responses.
+            let _ = timeout(FLUSH_TIMEOUT, queue.reserve_many(queue.max_capacity())).await;
             let reason = "grpc-proxy: cannot resume the watches without a valid token; resume them";
             // Clients open a new stream after this status. Fails if the stream is already ending for another reason.
             let _ = end.try_send(Status::unavailable(reason));
@@ -118,18 +121,25 @@ impl Session {
         }
     }
 
-    /// Tells the client where to resume each shared watch. Returns when the queue is empty, because a status would overtake the queue.
+    /// Tells the client where to resume each watch.
     async fn send_resume_points(&self) {
+        let mut pending = Vec::new();
         for place in self.watchers.values() {
             if let Place::Group(number, range) = place {
                 let (done, is_done) = oneshot::channel();
                 self.watch_groups.leave(range, Input::Resuming(*number, done)).await;
-                // The group drops the sender.
-                let _ = is_done.await;
+                pending.push(is_done);
             }
         }
-        // Fails if the client has gone.
-        let _ = self.queue.reserve_many(self.queue.max_capacity()).await;
+        if let Some(direct) = &self.direct
+            && self.watchers.values().any(|place| matches!(place, Place::Direct))
+        {
+            direct.send_resume_points().await;
+        }
+        for is_done in pending {
+            // The watcher drops the sender.
+            let _ = is_done.await;
+        }
     }
 
     /// Handles requests until the client disconnects. A client that has sent its last request can still receive events.

@@ -78,6 +78,8 @@ pub(super) struct Watcher {
     needs_token: NeedsToken,
     /// Notified when the response to the create request is in the client's queue.
     created: Option<oneshot::Sender<()>>,
+    /// Present while the session waits for the watcher's current position, to end the client's stream.
+    pub(super) resuming: Option<oneshot::Sender<()>>,
 }
 
 impl Watcher {
@@ -113,6 +115,7 @@ impl Watcher {
             end,
             needs_token,
             created: Some(created),
+            resuming: None,
         }
     }
 
@@ -184,6 +187,10 @@ impl Watcher {
         }
         self.next_revision = header.revision.saturating_add(1);
         self.header = *header;
+        if let Some(_done) = self.resuming.take() {
+            self.send_resume_point().await;
+            return false;
+        }
         if !self.wants_progress {
             return !self.queue.is_closed();
         }

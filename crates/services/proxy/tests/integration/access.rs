@@ -250,6 +250,48 @@ async fn watches_with_an_expired_token_learn_where_to_resume_after_a_restart() {
     assert!(end.to_string().contains("resume them"), "{end}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_at_healthy_members_learn_where_to_resume_when_another_member_stops() {
+    let folder = tempfile::tempdir().unwrap();
+    let key = folder.path().join("key");
+    std::fs::write(&key, "0123456789abcdef0123456789abcdef").unwrap();
+    let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={},ttl=8s", key.display());
+    let program = programs::ours().unwrap().etcd;
+    let options = testkit::member::Options::new(&program, &folder.path().join("data"));
+    let options = options.with(&["--bcrypt-cost=4", "--unsafe-no-fsync", &jwt]);
+    let mut members = testkit::member::start_cluster(&options, 3).unwrap();
+    let endpoints = members.iter().map(Member::endpoint).collect();
+    // The leader stays, so that no election delays the positions.
+    let first = connect(&members[0].endpoint()).await.status().await.unwrap();
+    let follower = usize::from(first.leader == first.header.unwrap().member_id);
+    let cluster = Cluster { member: members.remove(follower), _folder: folder };
+    let proxy = Proxy::start(Options { endpoints, ..cluster.options() }).await;
+    enable_auth(&cluster).await;
+    let root = log_in(proxy.client().await, "root").await;
+    let (watches, mut events) = root.watch_stream().await.unwrap();
+    for number in 0..24 {
+        let key = format!("quiet-{number}").into();
+        watches.create(WatchCreateRequest { key, ..Default::default() }).await.unwrap();
+        assert!(!within("creation", events.message()).await.unwrap().unwrap().canceled);
+    }
+    let revision = root.put("other", "v").await.unwrap().header.unwrap().revision;
+    root.compact(CompactionRequest { revision, physical: true }).await.unwrap();
+    within("expiry", async {
+        while root.get("k").await.is_ok() {
+            pause().await;
+        }
+    })
+    .await;
+
+    cluster.member.stop().unwrap();
+    let mut resume_points = [0; 24];
+    while let Ok(Some(response)) = within("response", events.message()).await {
+        resume_points[usize::try_from(response.watch_id).unwrap()] =
+            response.header.unwrap().revision;
+    }
+    assert_eq!(resume_points, [revision; 24]);
+}
+
 #[tokio::test]
 async fn streams_outlive_their_token_but_not_their_user() {
     let folder = tempfile::tempdir().unwrap();
