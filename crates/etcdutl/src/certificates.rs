@@ -301,7 +301,7 @@ fn copy_note<'a>(kind: &str, paths: impl Iterator<Item = &'a Path>) -> String {
         lines
     } else {
         format!(
-            "These {kind} have changed:\n{lines}If Ansible manages the members, let the playbook send the members' {kind}, at the step of the manual that says so. Copy all other {kind} to their machines yourself. A member's user must be able to read its files.\n"
+            "These {kind} have changed:\n{lines}If Ansible manages the members, let the playbook send the members' {kind}, at the step of the manual that says so. Copy all other {kind} to their machines yourself, unless this machine uses them. A member's user must be able to read its files.\n"
         )
     }
 }

@@ -58,10 +58,9 @@ impl OwnData {
             )));
         }
         // A file that stands in for a start script may lack the WAL directory.
-        if !config.wal_path().exists() && config.db_path().exists() && !flags.bool("volume-is-lost")
-        {
+        if !config.has_log() && config.db_path().exists() && !flags.bool("volume-is-lost") {
             return Err(Failure::error(format!(
-                "the member has a database, but {} does not exist. If the member runs with --wal-dir, add ETCD_WAL_DIR to its settings. If \
+                "the member has a database, but no WAL in {}. If the member runs with --wal-dir, add ETCD_WAL_DIR to its settings. If \
                  its WAL is gone for good, add --volume-is-lost",
                 config.wal_path().display()
             )));

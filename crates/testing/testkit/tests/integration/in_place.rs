@@ -803,4 +803,6 @@ fn in_place_recover_refuses_a_database_whose_wal_is_elsewhere() {
     (0..2).for_each(|member| site.kill(member));
     fs::rename(site.data(0).join("member/wal"), site.path("other-wal")).unwrap();
     refuses(&site, 0, RECOVER, "add ETCD_WAL_DIR to its settings");
+    fs::create_dir(site.data(0).join("member/wal")).unwrap();
+    refuses(&site, 0, RECOVER, "add ETCD_WAL_DIR to its settings");
 }
