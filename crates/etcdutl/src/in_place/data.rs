@@ -57,14 +57,6 @@ impl OwnData {
                 empty.display()
             )));
         }
-        // A file that stands in for a start script may lack the WAL directory.
-        if !config.has_log() && config.db_path().exists() && !flags.bool("volume-is-lost") {
-            return Err(Failure::error(format!(
-                "the member has a database, but no WAL in {}. If the member runs with --wal-dir, add ETCD_WAL_DIR to its settings. If \
-                 its WAL is gone for good, add --volume-is-lost",
-                config.wal_path().display()
-            )));
-        }
         let data = match Data::read(member, vec![own_paths(member)], flags, committed_only) {
             Ok(data) => data,
             Err(why) => {

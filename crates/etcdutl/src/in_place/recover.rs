@@ -39,6 +39,9 @@ pub(super) fn recover(invocation: &Invocation<'_>) -> Outcome {
     let member = Stopped::claim(member::find(flags)?, flags)?;
     let own = OwnData::read(&member, flags, flags.bool("committed-only"))?;
     let others = peers::check_alone(&member, own.facts(), flags)?;
+    if !skips_own_data && own.facts().is_some() && !flags.bool("volume-is-lost") {
+        check_wal(&member)?;
+    }
 
     if !skips_own_data {
         check_not_bootstrapped_again(&member, &own)?;
@@ -335,6 +338,19 @@ fn from_data(
             old_members: written.members,
         })
     })
+}
+
+/// Refuses a database without its WAL, which has the last writes. A file that stands in for a start script may lack the WAL directory.
+fn check_wal(member: &Stopped) -> Outcome {
+    let config = member.config();
+    if config.has_log() {
+        return Ok(());
+    }
+    Err(Failure::error(format!(
+        "nothing was changed, because the member has a database, but no WAL in {}. If the member runs with --wal-dir, add ETCD_WAL_DIR \
+         to its settings. If its WAL is gone for good, add --volume-is-lost",
+        config.wal_path().display()
+    )))
 }
 
 /// Names the members that may have further writes.
