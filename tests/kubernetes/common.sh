@@ -76,12 +76,14 @@ start_containerd() {
     mapfile -t libraries < <(ldd "$@" 2>/dev/null | grep -oP '\s\K/\S+' | sort -u)
     mkdir -p /etc/containerd /etc/cni/net.d
     # Test builds are linked dynamically, and the images have no libraries. So every container gets those of this machine.
+    # A library is also mounted in /usr/lib, because only this machine's ld.so.cache knows a directory such as that of a newer GCC.
     ctr oci spec | python3 -c '
 import json, sys
 spec = json.load(sys.stdin)
 del spec["process"]["rlimits"]
 spec["mounts"] = [mount for mount in spec["mounts"] if mount["destination"] != "/run"]
-spec["mounts"] += [{"destination": path, "source": path, "type": "bind", "options": ["bind", "ro"]} for path in sys.argv[1:]]
+sources = {"/usr/lib/" + path.rpartition("/")[2]: path for path in sys.argv[1:] if ".so." in path} | {path: path for path in sys.argv[1:]}
+spec["mounts"] += [{"destination": to, "source": path, "type": "bind", "options": ["bind", "ro"]} for to, path in sources.items()]
 json.dump(spec, sys.stdout)' "${libraries[@]}" "${shared_files[@]}" >/etc/containerd/spec.json
     cat >/etc/containerd/config.toml <<END
 version = 2
