@@ -209,7 +209,7 @@ mod tests {
         assert_eq!(answer, Ok(LogIndex(5)));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn read_index_timeouts_are_logged_once_per_round() {
         let (sender, _inbox) = mailbox(10);
         let reads = Reads::new(sender, 0);
