@@ -36,7 +36,7 @@ def write_files(module: AnsibleModule) -> Result:
     managed = [*new, *([] if module.params["is_shared"] else directories)]
     wrong = [path for path in managed if path not in old and machine.has_wrong_permissions(path)]
     diff = [describe(path, old[path], new[path]) for path in old]
-    diff += [{"prepared": f"restore the owner and the mode of {path}"} for path in wrong]
+    diff += [{"prepared": f"restore the owner and the mode of {path}\n"} for path in wrong]
     result = {"changed": bool(diff), "diff": diff}
     if module.check_mode:
         return result
@@ -71,7 +71,7 @@ def write_files(module: AnsibleModule) -> Result:
 
 def describe(path: Path, old: bytes, new: bytes) -> Result:
     if path not in (CONF, RUNTIME):
-        return {"prepared": f"write {path}"}
+        return {"prepared": f"write {path}\n"}
     return {"before_header": str(path), "after_header": str(path), "before": without_secrets(old), "after": without_secrets(new)}
 
 
