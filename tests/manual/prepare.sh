@@ -23,6 +23,9 @@ usermod --password '*' root
 printf '%s\n' 'HostKey /etc/ssh/key' 'KexAlgorithms ecdh-sha2-nistp256' 'PasswordAuthentication no' 'LogLevel ERROR' \
     'Subsystem sftp internal-sftp' >/etc/ssh/sshd_config
 DEBIAN_FRONTEND=noninteractive UCF_FORCE_CONFFOLD=1 dpkg --force-confold --refuse-downgrade --install /tmp/*.deb
+# Without CAP_AUDIT_WRITE, sshd gives no terminal. The playbooks ask for none, but the command `ansible` does.
+mkdir -p /etc/ansible
+printf '%s\n' '[ssh_connection]' 'usetty = false' >/etc/ansible/ansible.cfg
 # Otherwise each machine would compile what this system has not.
 python3 -m compileall -q "$(python3 -c 'import sysconfig; print(sysconfig.get_path("stdlib"))')" \
     /usr/lib/python3/dist-packages/{ansible,cryptography,jinja2,yaml}

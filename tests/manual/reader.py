@@ -85,8 +85,6 @@ class Reader:
 
     def _run(self, block: Block, machine: Machine) -> None:
         text = block.text if block.kind == "hidden" else pages.fill_in(block.text, machine.values())
-        # Without CAP_AUDIT_WRITE, sshd gives no terminal. The playbooks ask for none.
-        text = text.replace("ansible etcd", "ANSIBLE_SSH_USETTY=false ansible etcd")
         user = []
         if self._has_sudo and block.is_visible and machine.name == "admin":
             machine.run("find /root -path /root/.ssh -prune -o -exec chown -h reader: {} +")
