@@ -5,7 +5,8 @@
 //! ```
 //!
 //! A [control] syncs a file beside the member. A pause that it shares is a stall of the disk or the machine, although
-//! the job may have provoked it. Latencies count until the job's files are freed. The command fails if a put fails.
+//! the job may have provoked it. Latencies count until the job's files are freed. The command fails if a put fails on
+//! retcd. On etcd, puts time out during a long defragmentation, and each counts with the time until its error.
 
 use std::fs::File;
 use std::io::Write;
@@ -174,7 +175,12 @@ impl Server {
         };
         let ((took, time, puts), stalls) =
             control::beside(folder, control::INTERVAL, || crate::block_on(work))?;
-        ensure!(puts.iter().all(|put| put.is_ok), "a put failed");
+        let failed = puts.iter().filter(|put| !put.is_ok).count();
+        if failed > 0 {
+            let is_retcd = self.etcdctl.is_some();
+            ensure!(!is_retcd, "{failed} puts failed during the job {job:?}");
+            report::print_line(&format!("{failed} puts failed during the next line's job"));
+        }
         let longest = |stalls: &[_]| {
             pauses(&puts, &time)
                 .map(|pause| control::unshared(&pause, stalls))
