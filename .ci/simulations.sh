@@ -1,4 +1,4 @@
-# The simulations of .ci/run and .ci/long.
+# The simulations of .ci/long.
 
 # require_count MINIMUM PATTERN LOG: fails unless the numbers before PATTERN in the log add up to MINIMUM.
 require_count() {

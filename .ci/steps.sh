@@ -118,11 +118,6 @@ step_packages() {
     .ci/packages "$packages"
 }
 
-# A restore in place finds the member's directory, or refuses.
-step_installations() {
-    tests/installations/run "$bin"
-}
-
 # The alert rules fire when they should, and use only metrics that exist. The dashboard's queries return the members' data.
 step_alerts() {
     unpack_prometheus
@@ -141,9 +136,10 @@ step_book() {
     tests/book/run
 }
 
+# The first pages that a user follows. The long checks follow all pages.
 step_manual() {
     python3 -B -m unittest discover -s tests/manual -t tests
-    tests/manual/run --programs "$bin" --seed "$seed" --only follow --long skip
+    tests/manual/run --programs "$bin" --only follow README.md docs/start/production.md
 }
 
 # A single member compared with etcd
@@ -181,7 +177,7 @@ step_status_page() {
     tests/status-page/run "$bin"
 }
 
-# Simulation
+# Concurrency
 
 # Our own atomics and wake-ups under loom. It has its own target directory, so it can run beside `build`.
 step_interleavings() {
@@ -190,11 +186,6 @@ step_interleavings() {
     cargo fmt -- --check
     cargo clippy --locked --all-targets -- -D warnings -D clippy::too_many_lines
     cargo test --locked
-}
-
-step_simulation() {
-    lower_priority
-    simulate_clusters 200 50
 }
 
 # Clusters of real processes
@@ -208,9 +199,4 @@ step_clusters() {
     cluster snapshot --folder "$scratch" --kinds etcd-3.7:ours-3.7,ours-3.7:etcd-3.7 --ways compacted
     cluster restore --folder "$scratch"
     cluster pairs --folder "$tmpfs" --kinds ours-3.7:etcd-3.7 --users --operations $((2000 / scale))
-}
-
-# Sixteen cycles inject each fault once, and one of them twice.
-step_faults() {
-    cluster faults --folder "$scratch" --kinds ours,ours,ours --cycles $((scale > 1 ? 4 : 16))
 }

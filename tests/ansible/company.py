@@ -109,4 +109,4 @@ def adoption_of_another_layout(admin: Admin) -> None:
 
 
 def follow(admin: Admin, blocks: list[pages.Block]) -> None:
-    admin.reader.follow(pages.Page(ADOPT, "cfssl", blocks, rounds=1, discards_cluster=True, is_long=True))
+    admin.reader.follow(pages.Page(ADOPT, "cfssl", blocks, rounds=1, discards_cluster=True))

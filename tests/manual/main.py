@@ -23,7 +23,6 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--programs", type=Path, default=TARGET / "debug", help="the directory with etcd, etcdctl and etcdutl")
     parser.add_argument("--seed", type=int, help="shuffles the tasks; default: random, or the given order if pages are named")
     parser.add_argument("--only", choices=["follow", "paste"], help="only follow the pages, or only paste the tasks' blocks unedited")
-    parser.add_argument("--long", choices=["skip", "only"], help="what to do with the pages that are marked `test long`")
     parser.add_argument("--sudo", action="store_true", help="follow the production cluster's pages as a user with sudo, not as root")
     parser.add_argument("--jobs", type=int, default=6, help="the number of clusters at a time")
     parser.add_argument("--record", action="store_true", help="draw the pictures of sessions again")
@@ -75,8 +74,6 @@ def test(arguments: argparse.Namespace) -> bool:
         for block in page.blocks:
             check_without_running(block, arguments.record)
     runnable = [page for page in selected if any(block.runs_here for block in page.blocks)]
-    if arguments.long:
-        runnable = [page for page in runnable if page.is_long == (arguments.long == "only")]
     seed = random.randrange(10**6) if arguments.seed is None and not arguments.pages else arguments.seed
     if seed is not None:
         jobs.report(f"--seed {seed}")

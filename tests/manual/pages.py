@@ -57,8 +57,6 @@ class Page:
     rounds: int
     # Later tasks cannot use the cluster that it leaves.
     discards_cluster: bool
-    # Only the long checks follow it.
-    is_long: bool
 
     @property
     def is_task(self) -> bool:
@@ -78,7 +76,6 @@ def load(path: str) -> Page:
 def parse(path: str, text: str) -> Page:
     setup, blocks, rounds = "production", [], 1
     discards_cluster = False
-    is_long = False
     for element in ELEMENT.finditer(text):
         line = text.count("\n", 0, element.start()) + 1
         place, language, option = f"{path}:{line}", element["language"], element["option"] or ""
@@ -90,8 +87,6 @@ def parse(path: str, text: str) -> Page:
                 blocks.append(Block(place, "prepare", machines_of(place, head.removeprefix("prepare ")), ""))
             elif head == "discard":
                 discards_cluster = True
-            elif head == "long":
-                is_long = True
             elif head == "twice":
                 rounds = 2
             elif (setup := head.removeprefix("setup: ")) not in SETUPS:
@@ -110,7 +105,7 @@ def parse(path: str, text: str) -> Page:
             else:
                 has_one_machine = setup == "single" or setup == "empty" and "# on " not in text
                 blocks.append(Block(place, language, ["admin"] if has_one_machine else [], code, option))
-    page = Page(path, setup, blocks, rounds, discards_cluster, is_long)
+    page = Page(path, setup, blocks, rounds, discards_cluster)
     for block in blocks:
         if block.runs_here and not block.machines:
             raise Failure(f"{block.place}: the first line must name the machine, such as `# on admin`")
