@@ -70,8 +70,9 @@ def boot(arguments: argparse.Namespace) -> None:
 
 def test(arguments: argparse.Namespace) -> bool:
     selected = [pages.load(path) for path in [os.path.relpath(path, ROOT) for path in arguments.pages] or pages.all_paths()]
-    for page in selected:
-        for block in page.blocks:
+    # This check is quick, so it covers all pages even if only a few run.
+    for path in pages.all_paths():
+        for block in pages.load(path).blocks:
             check_without_running(block, arguments.record)
     runnable = [page for page in selected if any(block.runs_here for block in page.blocks)]
     seed = random.randrange(10**6) if arguments.seed is None and not arguments.pages else arguments.seed

@@ -177,9 +177,10 @@ impl Server {
             control::beside(folder, control::INTERVAL, || crate::block_on(work))?;
         let failed = puts.iter().filter(|put| !put.is_ok).count();
         if failed > 0 {
+            let message = format!("{failed} puts failed during the job {job:?}");
             let is_retcd = self.etcdctl.is_some();
-            ensure!(!is_retcd, "{failed} puts failed during the job {job:?}");
-            report::print_line(&format!("{failed} puts failed during the next line's job"));
+            ensure!(!is_retcd, "{message}");
+            report::print_line(&message);
         }
         let longest = |stalls: &[_]| {
             pauses(&puts, &time)
