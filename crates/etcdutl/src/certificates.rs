@@ -190,7 +190,7 @@ fn run(invocation: &Invocation<'_>, action: Action) -> Outcome {
         }
         (Action::AutoJoin, [folder, files @ ..]) => {
             let next = if files.is_empty() {
-                "Once the cluster runs, append each member's auto-join.env to its settings. They apply from its next start.\n"
+                "If Ansible manages the members, the playbook sets up auto-join. Otherwise, wait until the cluster runs, and append each member's auto-join.env to its settings. The settings apply from each member's next start.\n"
             } else {
                 "The settings apply from each member's next start.\n"
             };
