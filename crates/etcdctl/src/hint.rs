@@ -130,9 +130,8 @@ fn of_connection(address: &str, state: &State) -> Option<String> {
         State::Failed(reason) => gotext::escape_controls(reason),
     };
     Some(match CAUSES.iter().find(|(part, _)| reason.contains(part)) {
-        // Such a reason has the names or the dates.
-        Some((part, cause)) if part.starts_with("x509") => format!("{address} {cause} ({reason})"),
-        Some((_, cause)) => format!("{address} {cause}"),
+        // On a terminal, no log line has the reason. People search for its words, and scripts match them.
+        Some((_, cause)) => format!("{address} {cause} ({reason})"),
         None => format!("the connection to {address} fails: {reason}"),
     })
 }

@@ -309,8 +309,11 @@ fn failed_connection_is_explained_before_the_error_of_etcd() {
     let (secure, plain) = (secure.url(), plain.url());
     let ca = flag("cacert", &server.certificate);
     let wrong = [ca.clone(), flag("cert", &stranger.certificate), flag("key", &stranger.key)];
+    let closed = format!("http://{}", testenv::reserve_address().unwrap());
     for (endpoint, flags, remedy) in [
-        (format!("http://{}", testenv::reserve_address().unwrap()), &[][..], "refuses connections"),
+        (closed.clone(), &[][..], "refuses connections"),
+        // Scripts match the system's own words, and on a terminal only the hint has them.
+        (closed, &[], "connection refused"),
         (plain.replace("http:", "https:"), &[], "Write http://"),
         (secure.replace("https:", "http:"), &[], "write https://"),
         (secure.clone(), &[], "that CA with --cacert"),
