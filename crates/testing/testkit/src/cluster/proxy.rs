@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until};
 
-use super::socket_owner;
+use super::socket_owner::{Addresses, Owners};
 
 /// Size of the copy buffer.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -67,6 +67,7 @@ struct State {
     /// The time at which each limited link has sent the bytes that it has accepted.
     busy_until: BTreeMap<(usize, usize), Instant>,
     processes: BTreeMap<usize, u32>,
+    owners: Owners,
 }
 
 #[derive(Debug)]
@@ -89,25 +90,26 @@ impl Shared {
 #[derive(Debug)]
 struct Accepted {
     shared: Arc<Shared>,
-    from: SocketAddr,
-    front: SocketAddr,
+    /// Those of the dialler's socket.
+    addresses: Addresses,
+    accepted_at: Instant,
     target: usize,
     dialler: OnceLock<Option<usize>>,
 }
 
 impl Accepted {
     fn link(&self, direction: Direction) -> Link {
-        let state = self.shared.lock();
+        let mut state = self.shared.lock();
         if state.links.is_empty() {
             return Link::Pass;
         }
-        let Some(nodes) = self.nodes(&state, direction) else { return Link::Cut };
+        let Some(nodes) = self.nodes(&mut state, direction) else { return Link::Cut };
         state.links.get(&nodes).copied().unwrap_or_default()
     }
 
     /// Returns sender and receiver; `None` if the connection is not from a member, or was closed already.
-    fn nodes(&self, state: &State, direction: Direction) -> Option<(usize, usize)> {
-        let find = || socket_owner::find(&state.processes, self.from, self.front);
+    fn nodes(&self, state: &mut State, direction: Direction) -> Option<(usize, usize)> {
+        let find = || state.owners.find(&state.processes, self.addresses, self.accepted_at);
         let dialler = (*self.dialler.get_or_init(find))?;
         Some(match direction {
             Direction::FromDialler => (dialler, self.target),
@@ -118,7 +120,7 @@ impl Accepted {
     /// Occupies a limited link for `time`, after the other connections' turns. Returns the end of that time.
     fn reserve(&self, direction: Direction, time: Duration) -> Instant {
         let (mut state, now) = (self.shared.lock(), Instant::now());
-        let Some(nodes) = self.nodes(&state, direction) else { return now };
+        let Some(nodes) = self.nodes(&mut state, direction) else { return now };
         let busy_until = state.busy_until.entry(nodes).or_insert(now);
         *busy_until = (*busy_until).max(now - BURST) + time;
         *busy_until
@@ -168,7 +170,8 @@ impl Proxy {
             loop {
                 if let Ok((stream, from)) = listener.accept().await {
                     let (shared, dialler) = (Arc::clone(&shared), OnceLock::new());
-                    let accepted = Accepted { shared, from, front, target, dialler };
+                    let (addresses, accepted_at) = ((from, front), Instant::now());
+                    let accepted = Accepted { shared, addresses, accepted_at, target, dialler };
                     tokio::spawn(carry(accepted, stream, back));
                 }
             }
@@ -227,7 +230,7 @@ impl Drop for Proxy {
 /// Forwards a connection until either side or a fault ends it.
 async fn carry(accepted: Accepted, stream: TcpStream, back: SocketAddr) {
     if accepted.is_cut() {
-        // A refused member connects again at once, and each lookup of a dialler takes as long as many messages.
+        // A refused member connects again at once, and each scan for a dialler takes as long as many messages.
         tokio::time::sleep(REFUSE_AFTER).await;
         return;
     }
@@ -349,7 +352,8 @@ mod tests {
             let mut sender = TcpStream::connect(address).await.unwrap();
             let (stream, from) = front.accept().await.unwrap();
             let (shared, dialler) = (Arc::clone(&proxy.shared), OnceLock::from(Some(0)));
-            let accepted = Accepted { shared, from, front: address, target: 1, dialler };
+            let addresses = (from, address);
+            let accepted = Accepted { shared, addresses, accepted_at: start, target: 1, dialler };
             tokio::spawn(carry(accepted, stream, back.local_addr().unwrap()));
             let (mut receiver, _) = back.accept().await.unwrap();
             let sent = data.to_vec();

@@ -6,7 +6,7 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
@@ -25,6 +25,9 @@ const SICK: usize = 1;
 /// The healthy members must keep their leader on a busy machine: without one, they rightly cancel the watches that move to them.
 const FLAGS: [&str; 4] =
     ["--unsafe-no-fsync", "--heartbeat-interval=200", "--election-timeout=2000", "--bcrypt-cost=4"];
+
+/// The tests take turns. Each runs over 30 processes, and its clients have only three seconds to move before their member has lost its leader.
+static TURN: Mutex<()> = Mutex::new(());
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -59,6 +62,7 @@ fn run(kinds: &str, is_secure: bool, fault: Fault) {
     let (Some(real), Some(newer)) = (programs::real_or_skip(), embed::tools_or_skip()) else {
         return;
     };
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let ours = programs::ours().unwrap();
     let mut programs = vec![ours.etcdctl.clone(), real.etcdctl];
     programs
