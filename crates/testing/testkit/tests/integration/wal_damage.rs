@@ -69,9 +69,13 @@ fn member_with_an_outdated_directory_comes_back_only_under_a_new_id() {
     let old = [SEGMENT, "member/snap/db"]
         .map(|name| site.data(2).join(name))
         .map(|path| (fs::read(&path).unwrap(), path));
-    site.wait_until(0, "it accepts writes", || site.ctl(0, "put k v").is_ok());
     site.start(2, &[]);
-    site.wait_for_value(2, "v");
+    // Only a leader that has received an acknowledgement can notice the loss. Without m1, a write needs that of m2.
+    site.wait_until(0, "it leads", || site.ctl(0, "move-leader m0 --cluster").is_ok());
+    site.stop(1);
+    site.wait_until(0, "it accepts writes", || site.ctl(0, "put k v").is_ok());
+    site.start(1, &[]);
+    site.wait_for_value(1, "v");
     site.stop(2);
     old.iter().for_each(|(content, path)| fs::write(path, content).unwrap());
     site.start(2, &[]);
