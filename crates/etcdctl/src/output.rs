@@ -8,7 +8,7 @@
 //! | [`simple`] | `simple` | for people, one fact per line |
 //! | [`fields`] | `fields` | `"Name" : value`, one per line |
 //! | [`json`] | `json` | one line, Go's encoding of the protobuf structs |
-//! | [`table`] | `table` | rows between `|`, lists of members and endpoints only |
+//! | [`table`] | `table` | rows between vertical bars, lists of members and endpoints only |
 //! | [`protobuf`] | `protobuf` | the message's bytes |
 //!
 //! Upstream: etcdctl/ctlv3/command/printer*.go (3.5 to 3.7).

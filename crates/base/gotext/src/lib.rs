@@ -8,7 +8,7 @@
 //! | [`format_bytes`] | `25 kB` | go-humanize |
 //! | [`parse_time`], [`format_time`] | `2026-11-22T15:32:06.5Z` | a time in Go's JSON (RFC 3339) |
 //! | [`format_time_micros`] | `2026-11-22T15:32:06.500000Z` | etcd's log |
-//! | [`format_table`] | `| 44dfe7db |` | tablewriter |
+//! | [`format_table`] | `\| 44dfe7db \|` | tablewriter |
 //! | [`strconv`] | `"a\n"`, `0x10` | Go's `strconv` package |
 //! | [`system_error()`] | `connection refused` | Go's `syscall` package |
 //!

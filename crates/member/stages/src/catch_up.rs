@@ -1,6 +1,6 @@
 //! Decides whether a follower catches up from the leader's WAL, or gets a snapshot.
 //!
-//! The [WAL reader](crate::WalReader) asks [`snapshot_reason`] whenever a follower lacks entries that are not in memory. The leader does
+//! The [WAL reader](crate::WalReader) asks `snapshot_reason` whenever a follower lacks entries that are not in memory. The leader does
 //! not guess at the follower's quota or memory: a retcd follower protects itself while it replays (`apply::catch_up`).
 
 use raft::LogIndex;

@@ -31,7 +31,7 @@ pub(super) struct Capacity {
     pub(super) resume_messages: usize,
 }
 
-/// See the [module's documentation](self).
+/// See the documentation of the private module `watch::queue`.
 #[derive(Debug)]
 pub struct Queue {
     state: Mutex<State>,

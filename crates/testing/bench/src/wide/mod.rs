@@ -1,6 +1,6 @@
 //! `bench wide`: a short run of each kind of work, on etcd and on retcd, at a usual size and at ten times that.
 //!
-//! A [`Row`](rows::Row) is data: the steps that prepare its work, the steps that are measured, and the process whose cost counts. Each
+//! A [`Row`] is data: the steps that prepare its work, the steps that are measured, and the process whose cost counts. Each
 //! row gets a new member, so that no earlier row decides its memory. A [`Session`] owns that member and runs the steps. The [`requests`]
 //! are random, with a new seed in each run.
 //!
