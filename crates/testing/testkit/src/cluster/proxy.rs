@@ -90,7 +90,7 @@ impl Shared {
 #[derive(Debug)]
 struct Accepted {
     shared: Arc<Shared>,
-    /// Those of the dialler's socket.
+    /// The local and the remote address of the socket that opened this connection.
     addresses: Addresses,
     accepted_at: Instant,
     target: usize,

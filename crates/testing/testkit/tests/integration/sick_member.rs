@@ -26,7 +26,7 @@ const SICK: usize = 1;
 const FLAGS: [&str; 4] =
     ["--unsafe-no-fsync", "--heartbeat-interval=200", "--election-timeout=2000", "--bcrypt-cost=4"];
 
-/// The tests take turns. Each runs over 30 processes, and its clients have only three seconds to move before their member has lost its leader.
+/// The tests take turns. Each test starts many processes, and its clients have only a few seconds to move before their watches are cancelled.
 static TURN: Mutex<()> = Mutex::new(());
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -70,7 +70,7 @@ fn member_with_an_outdated_directory_comes_back_only_under_a_new_id() {
         .map(|name| site.data(2).join(name))
         .map(|path| (fs::read(&path).unwrap(), path));
     site.start(2, &[]);
-    // Only a leader that has received an acknowledgement can notice the loss. Without m1, a write needs that of m2.
+    // Only a leader that has received an acknowledgement can notice the loss. Without m1, a write needs m2's acknowledgement.
     site.wait_until(0, "it leads", || site.ctl(0, "move-leader m0 --cluster").is_ok());
     site.stop(1);
     site.wait_until(0, "it accepts writes", || site.ctl(0, "put k v").is_ok());
