@@ -11,7 +11,7 @@
 mod log;
 mod threads;
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, PipeReader};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
@@ -163,11 +163,21 @@ impl Process {
     }
 
     /// Sends a signal, unless the process has exited.
+    ///
+    /// After SIGSTOP, waits until the main thread has stopped: the other threads keep answering requests until that thread gets a CPU
+    /// and takes the signal. It does not wait for all threads, because a thread that waits for a stalled disk cannot stop.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         let mut child = lock(&self.child);
         // The ID of a reaped child may belong to another process.
-        if child.try_wait()?.is_none() {
-            kill_process(Pid::from_child(&child), signal)?;
+        if child.try_wait()?.is_some() {
+            return Ok(());
+        }
+        kill_process(Pid::from_child(&child), signal)?;
+        if signal == Signal::STOP {
+            poll(Instant::now() + TIMEOUT, || {
+                let status = fs::read_to_string(format!("/proc/{}/status", child.id()))?;
+                Ok((status.contains("(stopped)") || status.contains("(zombie)")).then_some(()))
+            })?;
         }
         Ok(())
     }
@@ -273,6 +283,17 @@ mod tests {
         let error = process.wait_until("never", || false).unwrap_err().to_string();
         assert!(error.contains("exit status: 3") && error.ends_with("  42\n"), "{error}");
         assert_eq!(process.wait_logged("42").unwrap(), "42");
+    }
+
+    #[test]
+    fn process_has_stopped_when_the_signal_returns() {
+        let process = shell("exec sleep 600");
+        for _ in 0..100 {
+            process.signal(Signal::STOP).unwrap();
+            let status = fs::read_to_string(format!("/proc/{}/status", process.pid()));
+            assert!(status.unwrap().contains("(stopped)"));
+            process.signal(Signal::CONT).unwrap();
+        }
     }
 
     #[test]

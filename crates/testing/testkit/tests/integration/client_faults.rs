@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use client::etcdserverpb::{AuthUserAddRequest, AuthUserGrantRoleRequest, CompactionRequest};
 use client::{Client, EtcdError, Get, Keys, Session, Watch, WatchKeys};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use testenv::TIMEOUT;
 use testkit::member::{self, Member, Options};
 use testkit::random::Random;
@@ -91,8 +91,7 @@ impl Site {
 
     fn signal(&self, members: &[usize], signal: Signal) {
         for at in members {
-            kill_process(Pid::from_raw(self.members[*at].pid().cast_signed()).unwrap(), signal)
-                .unwrap();
+            self.members[*at].process().signal(signal).unwrap();
         }
     }
 
