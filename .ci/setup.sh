@@ -121,7 +121,13 @@ integration_tests() {
 # the exception: the caller may leave out the cluster tests.
 workspace_tests() {
     install_test_programs
-    CI=true RETCD_OPTIONAL=clusters RETCD_BIN_DIR="$bin" cargo test --locked --workspace --no-fail-fast
+    local log=$scratch/tests.log
+    if ! CI=true RETCD_OPTIONAL=clusters RETCD_BIN_DIR="$bin" cargo test --locked --workspace --no-fail-fast 2>&1 | tee "$log"; then
+        # Thousands of lines follow the message of a failed test, and a viewer may show only the end of the output.
+        heading "messages of the failed tests"
+        grep -aE -A4 "^(thread '.*' .*panicked at |Error: )" "$log" | cut -c1-300
+        return 1
+    fi
 }
 
 # Debian's package is only unpacked, because installing it would start a server.
