@@ -20,6 +20,7 @@ pub fn set_up<'s>(socket: impl Into<SockRef<'s>>) {
 /// Closes the connection when the other side has acknowledged no data for this long.
 ///
 /// Writes alone do not notice a dead connection. They succeed until the socket's buffer is full, which takes minutes with small messages.
+#[cfg(target_os = "linux")]
 pub fn limit_unacknowledged<'s>(
     socket: impl Into<SockRef<'s>>,
     limit: Duration,
