@@ -51,6 +51,8 @@ step_refusals() {
 step_dependencies() {
     conda_install cargo-deny cargo-deny
     cargo deny --locked check licenses bans sources
+    # The fuzz targets have their own lock file, which must follow each change of a crate's dependencies.
+    cargo metadata --locked --format-version 1 --manifest-path fuzz/Cargo.toml >/dev/null
 }
 
 step_lint() {
