@@ -15,13 +15,21 @@ fn wait_for_metric(site: &Site, member: usize, line: &str) {
     site.wait_until(member, line, || site.probe(member, "/metrics").contains(line));
 }
 
-#[test]
-fn write_that_a_frozen_leader_has_lost_is_proposed_again_only_within_a_deadline() {
-    let site = Site::running(3, &["--enable-v2", "--election-timeout=4000"]);
+/// Freezes m0 while it leads. After three missed heartbeats, a follower keeps new writes for the next leader, and so loses none.
+/// The long heartbeat interval gives a busy machine the time to send its writes before that.
+fn cluster_with_frozen_leader() -> Site {
+    let site =
+        Site::running(3, &["--enable-v2", "--heartbeat-interval=600", "--election-timeout=4000"]);
     site.ctl(0, "move-leader --cluster m0").unwrap();
     wait_for_metric(&site, 0, "\netcd_server_is_leader 1");
     site.ctl(1, "put ready v").unwrap();
     site.process(0).signal(Signal::STOP).unwrap();
+    site
+}
+
+#[test]
+fn write_that_a_frozen_leader_has_lost_is_proposed_again_only_within_a_deadline() {
+    let site = cluster_with_frozen_leader();
     let follower = address(&site, 1);
     let requests = [
         ("POST /v3/kv/put", "", r#"{"key": "YQ=="}"#),
@@ -44,11 +52,7 @@ fn write_that_a_frozen_leader_has_lost_is_proposed_again_only_within_a_deadline(
 /// The next leader is elected within a few heartbeats, but the client's timeout may be even shorter.
 #[test]
 fn write_without_a_deadline_is_not_proposed_again_right_after_the_leader_is_killed() {
-    let site = Site::running(3, &["--election-timeout=4000"]);
-    site.ctl(0, "move-leader --cluster m0").unwrap();
-    wait_for_metric(&site, 0, "\netcd_server_is_leader 1");
-    site.ctl(1, "put ready v").unwrap();
-    site.process(0).signal(Signal::STOP).unwrap();
+    let site = cluster_with_frozen_leader();
     let follower = address(&site, 1);
     let write = thread::spawn(move || send(&follower, "POST /v3/kv/put", "", r#"{"key": "YQ=="}"#));
     wait_for_metric(&site, 1, "\netcd_server_proposals_pending 1");
