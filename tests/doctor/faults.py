@@ -96,6 +96,8 @@ def member_killed(cluster):
 @fault(stops_clients=True)
 def member_paused(cluster):
     cluster.b.process.popen.send_signal(signal.SIGSTOP)
+    # The member can still answer requests until all its threads have stopped.
+    os.waitid(os.P_PID, cluster.b.process.popen.pid, os.WSTOPPED)
     findings = cluster.expect("member-down", cluster.b)
     alerts.expect("RetcdMemberDown")
     cluster.b.process.popen.send_signal(signal.SIGCONT)
