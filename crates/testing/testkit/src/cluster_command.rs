@@ -13,6 +13,8 @@ use testkit::cluster::{
 use testkit::programs::{self, Programs};
 use testkit::random;
 
+use crate::clients_command;
+
 /// Arguments that all runs share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -143,6 +145,8 @@ enum Run {
         #[arg(long)]
         check_latency: bool,
     },
+    /// Real client libraries under faults and routine changes, beside etcd. Fails if a client is worse off than on etcd.
+    Clients(clients_command::Arguments),
     /// Random faults and mistakes under load, with all automatic features on. The members must recover by themselves.
     Soak {
         /// Duration of the run.
@@ -244,6 +248,7 @@ async fn run_in(arguments: &Arguments, seed: u64, folder: &Path) -> Result<()> {
                 println!("seed {seed}: {label}: {:?}", report.with_context(|| label.clone())?);
             }
         }
+        Run::Clients(arguments) => clients_command::run(arguments, &setup).await?,
         Run::Deploy { kinds, schemes } => deploy(&setup, kinds, schemes)?,
         Run::Names { kind } => {
             for line in names::run(&Kind::parse(kind)?, &setup.folder)? {

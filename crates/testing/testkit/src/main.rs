@@ -3,6 +3,7 @@
 #![allow(clippy::print_stdout, reason = "a command line program reports on standard output")]
 
 mod attack_command;
+mod clients_command;
 mod cluster_command;
 mod conformance_command;
 

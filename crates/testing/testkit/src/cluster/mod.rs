@@ -8,12 +8,14 @@
 //! - `locks` runs impatient clients of locks and elections, which check that they exclude each other;
 //! - [`Trial`] combines these: load on a cluster, then a quiet phase with all checks;
 //! - the runs: [`roll`], [`pairs`], [`snapshot`], [`learner`], [`faults`], [`failover`], [`tokens`], [`deploy`],
-//!   [`names`], [`restore`], [`soak`], [`upgrade`], [`v2`]; most of them take a [`Setup`].
+//!   [`names`], [`restore`], [`soak`], [`upgrade`], [`v2`], [`clients`]; most of them take a [`Setup`].
 //!
 //! Everything runs on one thread, because the members need the cores. Longer waits are async, so that the clients
 //! continue meanwhile.
 
+mod certificate;
 pub mod check;
+pub mod clients;
 pub mod deploy;
 mod disk;
 pub mod failover;

@@ -4,8 +4,6 @@
 //! Each host is a network namespace (`namespace`), so the real ports and addresses can be used, and several runs can
 //! work at the same time. The certificates are made with `openssl`, as an operator would (`certificate`).
 
-mod certificate;
-
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -14,7 +12,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 use testenv::{CommandExt as _, Process};
 
-use self::certificate::Authority;
+use super::certificate::Authority;
 use super::kind::Kind;
 use super::namespace::Network;
 pub use super::namespace::is_available;

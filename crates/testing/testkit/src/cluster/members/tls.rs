@@ -1,5 +1,7 @@
 //! Clusters with TLS and client certificates on both ports. `etcdutl pki` issues the certificates, and the cluster's own
 //! clients have that of the user `root`.
+//!
+//! A simpler kind of cluster has only a server certificate for the client port, from `openssl`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,6 +10,7 @@ use anyhow::Result;
 
 use super::{Cluster, Config, Environment};
 use crate::api::{Api, Channel};
+use crate::cluster::certificate::Authority;
 use crate::process;
 
 /// The variables of a member that name a file in its directory of the pki.
@@ -45,6 +48,42 @@ impl Cluster {
             cluster.nodes[index].api = Api::on(cluster.tls_channel(index)?);
         }
         cluster.bootstrap().await
+    }
+
+    /// Like [`Self::start`], with TLS on the client port. The members share a certificate, and ask their clients for none.
+    pub(crate) async fn start_with_server_certificate(config: Config) -> Result<Self> {
+        let mut cluster = Self::new(config, Environment::default()).await?;
+        let folder = cluster.pki();
+        let authority = Authority::new(&folder, &[])?;
+        for name in ["server", "renewed"] {
+            let extensions = "subjectAltName=IP:127.0.0.1,DNS:localhost\nextendedKeyUsage=serverAuth,clientAuth\n";
+            authority.sign(name, extensions)?;
+        }
+        let settings =
+            tls::Settings { trusted_ca: Some(cluster.server_ca()), ..tls::Settings::default() };
+        for index in 0..cluster.nodes.len() {
+            for (name, file) in &FILES[..2] {
+                cluster.set_variable(index, name, &folder.join(file).to_string_lossy());
+            }
+            let node = &mut cluster.nodes[index];
+            node.client_url = node.client_url.replacen("http:", "https:", 1);
+            let connector = tls::Connector::new(&settings, &["h2"])?;
+            node.api = Api::on(Channel::new(&node.client_url)?.with_tls(connector));
+        }
+        cluster.bootstrap().await
+    }
+
+    /// The CA that the clients of [`Self::start_with_server_certificate`] must trust.
+    pub(crate) fn server_ca(&self) -> PathBuf {
+        self.pki().join("ca.pem")
+    }
+
+    /// Replaces the certificate and the key of [`Self::start_with_server_certificate`], while the members run. Works once.
+    pub(crate) fn renew_server_certificate(&self) -> Result<()> {
+        let folder = self.pki();
+        std::fs::rename(folder.join("renewed-key.pem"), folder.join("server-key.pem"))?;
+        std::fs::rename(folder.join("renewed.pem"), folder.join("server.pem"))?;
+        Ok(())
     }
 
     /// Returns a new channel to a node of [`Self::start_with_tls`].

@@ -88,7 +88,8 @@ impl Authority {
         command
     }
 
-    fn sign(&self, name: &str, extensions: &str) -> Result<()> {
+    /// Makes the files `NAME.pem` and `NAME-key.pem`.
+    pub(super) fn sign(&self, name: &str, extensions: &str) -> Result<()> {
         let request = self.file(&format!("{name}.csr"));
         let subject = format!("/CN=etcd-{name}");
         openssl(self.new_key(name).args(["-subj", &subject, "-out"]).arg(&request))?;
