@@ -18,7 +18,7 @@ const (
 	leaseSeconds = 15
 	callInterval = 500 * time.Millisecond
 	callTimeout  = 5 * time.Second
-	setupTimeout = 30 * time.Second
+	setupTimeout = 120 * time.Second
 )
 
 func main() {
