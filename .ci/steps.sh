@@ -19,6 +19,7 @@ step_scripts() {
     typed+=(tests/manual tests/{manual,ansible}/run tests/kubernetes/image.py packaging/book/preprocess.py tests/benchmarks/occupancy)
     typed+=(tests/alerts/dashboard tests/{applications,tools,benchmarks/control-plane}/run)
     "${ruff[@]}" tests/kubernetes/{run,*.py} tests/ansible/*.py tests/{applications,benchmarks/control-plane} "${typed[@]}"
+    "${ruff[@]}" tests/clients/python/applications
     "${ruff[@]}" --ignore ANN tests/{api,chart,clients,pki,doctor}/run tests/doctor/*.py tests/installations/runtime tests/ansible/refusals
     # One at a time, because the scripts have the same name.
     for path in "${typed[@]}"; do
@@ -60,7 +61,7 @@ step_lint() {
     cargo clippy --locked --workspace --all-targets -- -D warnings -D clippy::too_many_lines
     PATH="$PATH:/usr/local/go/bin" go vet -C tests/embed -modfile v3.7.mod ./chains ./writer
     PATH="$PATH:/usr/local/go/bin" go vet -C tests/benchmarks ./control-plane/load
-    PATH="$PATH:/usr/local/go/bin" gofmt -d tests/benchmarks | diff /dev/null -
+    PATH="$PATH:/usr/local/go/bin" gofmt -d tests/benchmarks tests/clients/go/application | diff /dev/null -
 }
 
 # The API of the crate retcd has only additions. After `lint`, which has checked the same crates.
