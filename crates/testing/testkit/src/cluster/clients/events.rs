@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::operator::Operator;
@@ -228,10 +229,18 @@ impl Fault {
 async fn fill_slow_link(operator: &Operator, end: Instant) -> Result<()> {
     let time_per_value = Duration::from_secs(1) * BALLAST_BYTES / SLOW_RATE;
     let mut link_is_free_at = Instant::now();
+    // One write at a time would be slower than the link on a busy machine.
+    let mut writes = JoinSet::new();
     while Instant::now() < end {
-        operator.put("ballast", vec![b'x'; BALLAST_BYTES as usize]).await?;
+        let operator = operator.clone();
+        writes.spawn(
+            async move { operator.put("ballast", vec![b'x'; BALLAST_BYTES as usize]).await },
+        );
         link_is_free_at += time_per_value;
         sleep_until(link_is_free_at - SLOW_LAG).await;
+    }
+    while let Some(write) = writes.try_join_next() {
+        write??;
     }
     Ok(())
 }

@@ -44,6 +44,9 @@ use self::run::{Plan, Run, Side};
 pub use self::table::Column;
 use super::{Kind, Setup};
 
+/// How often a cluster is started at most. A start fails rarely, unless an application is broken.
+const START_ATTEMPTS: usize = 3;
+
 /// Settings of a table.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -156,12 +159,7 @@ async fn run_clusters(
             if side == Side::StoppedControl && !matches!(event, Event::Long(_)) {
                 continue;
             }
-            let plan = Plan { event, login, side };
-            let setup = setup.below(&plan.to_string());
-            let config = config.clone();
-            starts.spawn(async move {
-                Run::start(setup, config, plan).await.with_context(|| format!("start {plan}"))
-            });
+            starts.spawn(start(setup.clone(), config.clone(), Plan { event, login, side }));
         }
     }
     let runs: Vec<Run> = starts.join_all().await.into_iter().collect::<Result<_>>()?;
@@ -178,4 +176,17 @@ async fn run_clusters(
         run.end()?;
     }
     Ok(results)
+}
+
+/// Starts a cluster with its applications. On a busy machine an election can fail an application's setup, so this tries again.
+async fn start(setup: Setup, config: Config, plan: Plan) -> Result<Run> {
+    let mut attempt = 1;
+    loop {
+        let setup = setup.below(&format!("{plan}-start-{attempt}"));
+        match Run::start(setup, config.clone(), plan).await {
+            Err(error) if attempt < START_ATTEMPTS => eprintln!("starting {plan} again: {error:#}"),
+            result => return result.with_context(|| format!("start {plan}")),
+        }
+        attempt += 1;
+    }
 }
