@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use testenv::{Process, Reservation};
-use tokio::io::copy_bidirectional;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 
@@ -24,12 +24,17 @@ use crate::cluster::Cluster;
 /// Debian installs HAProxy here, which is not in the path of ordinary users.
 const DEBIAN_HAPROXY: &str = "/usr/sbin/haproxy";
 
+/// Size of a relay's buffer. It holds all requests that arrive during its latency.
+const BUFFER_BYTES: usize = 16 * 1024;
+
 /// All ways to the members of a cluster.
 #[derive(Debug)]
 pub(super) struct Routes {
     /// `http` or `https`.
     scheme: String,
     members: Vec<SocketAddr>,
+    /// The relays delay the clients' bytes by at least this time.
+    latency: Duration,
     /// The relays that are still closed.
     relays: Vec<Relay>,
     /// The ports of the open relays.
@@ -61,7 +66,7 @@ enum Barrier {
 }
 
 impl Routes {
-    pub(super) fn new(cluster: &Cluster) -> Result<Self> {
+    pub(super) fn new(cluster: &Cluster, latency: Duration) -> Result<Self> {
         let mut scheme = String::new();
         let mut members = Vec::new();
         for node in cluster.nodes() {
@@ -72,16 +77,12 @@ impl Routes {
         Ok(Self {
             scheme,
             members,
+            latency,
             relays: Vec::new(),
             ports: Vec::new(),
             balancer: None,
             tasks: JoinSet::new(),
         })
-    }
-
-    /// Returns the URLs of the members themselves, separated by commas.
-    pub(super) fn direct_urls(&self) -> String {
-        self.urls(&self.members)
     }
 
     /// Prepares the endpoints of a row, and returns their URLs, separated by commas.
@@ -109,7 +110,7 @@ impl Routes {
                 Barrier::Refusal => TcpListener::bind(relay.port.address()).await?,
                 Barrier::Silence(listener) | Barrier::FullBacklog { listener, .. } => listener,
             };
-            self.tasks.spawn(forward(listener, relay.member));
+            self.tasks.spawn(forward(listener, relay.member, self.latency));
             self.ports.push(relay.port);
         }
         Ok(())
@@ -184,15 +185,34 @@ impl Relay {
     }
 }
 
-async fn forward(listener: TcpListener, member: SocketAddr) {
+async fn forward(listener: TcpListener, member: SocketAddr, latency: Duration) {
     loop {
         // An error concerns a single connection only.
-        let Ok((mut client, _)) = listener.accept().await else { continue };
-        tokio::spawn(async move {
-            let mut server = TcpStream::connect(member).await?;
-            client.set_nodelay(true)?;
-            server.set_nodelay(true)?;
-            copy_bidirectional(&mut client, &mut server).await
-        });
+        if let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(carry(client, member, latency));
+        }
+    }
+}
+
+/// Carries a connection until either side closes it.
+async fn carry(mut client: TcpStream, member: SocketAddr, latency: Duration) -> Result<()> {
+    let mut server = TcpStream::connect(member).await?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
+    let requests = async {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        while let count @ 1.. = from_client.read(&mut buffer).await? {
+            if !latency.is_zero() {
+                tokio::time::sleep(latency).await;
+            }
+            to_server.write_all(&buffer[..count]).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        result = requests => result,
+        result = copy(&mut from_server, &mut to_client) => Ok(result.map(drop)?),
     }
 }

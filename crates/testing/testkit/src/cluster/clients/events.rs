@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::operator::Operator;
-use super::rows::Login;
+use super::rows::{Library, Login, Row};
 use crate::cluster::members::HEALTHY_TIMEOUT;
 use crate::cluster::proxy::Link;
 use crate::cluster::{Cluster, SyncDelays};
@@ -105,14 +105,14 @@ impl Event {
         })
     }
 
-    /// Returns true if the column has rows with this login.
-    pub(super) fn concerns(self, login: Login) -> bool {
+    /// Returns true if the column has this row.
+    pub(super) fn concerns(self, row: Row) -> bool {
         match self {
             Self::Short(_) | Self::Long(_) | Self::RollingRestart | Self::Certificates => true,
-            Self::AuthEnable | Self::SamePassword | Self::OtherUsers | Self::OtherUsersAndCut => {
-                login != Login::None
-            }
-            Self::Crowd => login == Login::Password,
+            Self::AuthEnable | Self::SamePassword | Self::OtherUsers => row.login != Login::None,
+            // With JWTs, clients that make calls log in after every change. Their logins would starve those of the watches.
+            Self::OtherUsersAndCut => row.login != Login::None && row.library == Library::Etcdctl,
+            Self::Crowd => row.login == Login::Password,
         }
     }
 
@@ -140,6 +140,14 @@ impl Event {
         matches!(self.fault(), Some((Fault::DiskStall | Fault::AllDisksStall, _)))
     }
 
+    /// The time that a request takes from a client with three endpoints to the members without the fault.
+    ///
+    /// On loopback, a user hardly ever changes between a client's login and its next request. This latency is longer than the pause
+    /// between two changes, so a JWT is always old when a watch resumes with it.
+    pub(super) fn client_latency(self) -> Duration {
+        if self == Self::OtherUsersAndCut { Duration::from_secs(1) } else { Duration::ZERO }
+    }
+
     /// Returns true if chance decides whether etcd ends the watches that require a leader.
     pub(super) fn races_with_no_leader(self) -> bool {
         matches!(self.fault(), Some((_, SHORT))) && !self.stalls_disks()
@@ -157,7 +165,7 @@ impl Event {
             Self::OtherUsers => operator.change_other_users(SHORT).await?,
             Self::OtherUsersAndCut => {
                 let cut = Fault::FollowerCut.apply(cluster, operator, SHORT);
-                tokio::try_join!(cut, operator.change_other_users(SHORT + PAUSE))?;
+                tokio::try_join!(cut, operator.change_other_users(3 * SHORT))?;
             }
             Self::Certificates => cluster.renew_server_certificate()?,
         }

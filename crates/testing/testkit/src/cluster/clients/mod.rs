@@ -89,13 +89,13 @@ struct Comparison {
 /// Runs an event with all selected rows. The column is empty if no selected row takes part in this event.
 pub async fn run_column(setup: &Setup, config: &Config, event: Event) -> Result<Column> {
     let mut logins = config.logins.clone();
-    logins.retain(|login| event.concerns(*login) && !rows::select(config, *login).is_empty());
+    logins.retain(|login| !rows::select(config, event, *login).is_empty());
     let mut comparisons: Vec<Comparison> = Vec::new();
     for attempt in 1..=config.attempts {
         let setup = setup.below(&format!("{event}-attempt-{attempt}"));
         let results = run_clusters(&setup, config, event, &logins).await?;
         for login in &logins {
-            for (index, row) in rows::select(config, *login).into_iter().enumerate() {
+            for (index, row) in rows::select(config, event, *login).into_iter().enumerate() {
                 let cell = |side| {
                     let is_wanted = |plan: &Plan| plan.login == *login && plan.side == side;
                     let (_, cells) = results.iter().find(|(plan, _)| is_wanted(plan))?;

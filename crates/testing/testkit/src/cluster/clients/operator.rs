@@ -35,6 +35,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause before a failed call is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// Pause between the changes of two other users. A login needs it: the member checks the password again after any change.
+const CHANGE_PAUSE: Duration = Duration::from_millis(700);
+
 /// A client of one cluster. Clones share their state.
 #[derive(Clone, Debug)]
 pub(super) struct Operator {
@@ -149,13 +152,14 @@ impl Operator {
         self.change(AuthRequest::UserChangePassword(request)).await
     }
 
-    /// Adds and changes other users and roles without a pause. They have no passwords, whose hashes would slow the changes down.
+    /// Adds and changes other users and roles again and again. They have no passwords, whose hashes would make the pace uneven.
     pub(super) async fn change_other_users(&self, duration: Duration) -> Result<()> {
         let end = Instant::now() + duration;
         let mut number = 0;
         while Instant::now() < end {
             number += 1;
             self.add_user(&format!("other-{number}"), None).await?;
+            sleep(CHANGE_PAUSE).await;
         }
         Ok(())
     }

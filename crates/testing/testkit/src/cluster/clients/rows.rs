@@ -4,7 +4,7 @@ use std::fmt;
 
 use clap::ValueEnum;
 
-use super::Config;
+use super::{Config, Event};
 
 /// A client library. Its name on the command line is also the name of its application's executable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -82,13 +82,16 @@ impl Library {
     }
 }
 
-/// Returns the selected rows of a login's clusters.
-pub(super) fn select(config: &Config, login: Login) -> Vec<Row> {
+/// Returns the selected rows of a login's clusters in a column.
+pub(super) fn select(config: &Config, event: Event, login: Login) -> Vec<Row> {
     let mut rows = Vec::new();
     for &library in Library::value_variants() {
         for endpoints in library.endpoints(login) {
-            if config.libraries.contains(&library) && config.endpoints.contains(&endpoints) {
-                rows.push(Row { library, endpoints, login });
+            let row = Row { library, endpoints, login };
+            let is_selected =
+                config.libraries.contains(&library) && config.endpoints.contains(&endpoints);
+            if is_selected && event.concerns(row) {
+                rows.push(row);
             }
         }
     }

@@ -96,7 +96,7 @@ impl Run {
             applications: Vec::new(),
             crowd: Vec::new(),
             writer: JoinSet::new(),
-            routes: Routes::new(&cluster)?,
+            routes: Routes::new(&cluster, plan.event.client_latency())?,
             operator,
             cluster,
         };
@@ -168,7 +168,8 @@ impl Run {
     async fn start_applications(&mut self) -> Result<()> {
         let _turn = STARTS.acquire().await?;
         let folder = self.cluster.folder();
-        for (number, row) in rows::select(&self.config, self.plan.login).into_iter().enumerate() {
+        let rows = rows::select(&self.config, self.plan.event, self.plan.login);
+        for (number, row) in rows.into_iter().enumerate() {
             let urls = self.routes.add(row, folder).await?;
             let access = self.access(urls);
             let application = Application::start(&self.config, row, number, &access, folder)?;
@@ -209,20 +210,26 @@ impl Run {
     async fn start_crowd(&mut self) -> Result<()> {
         let key = "app/crowd";
         let revision = self.operator.put(key, "1").await?;
-        let access = self.access(self.routes.direct_urls());
-        while self.crowd.len() < CROWD {
-            for _ in 0..CROWD_BATCH {
+        let urls: Vec<&str> =
+            self.cluster.nodes().iter().map(|node| node.client_url.as_str()).collect();
+        let access = self.access(urls.join(","));
+        // Each client logs in twice when it starts.
+        let deadline = Instant::now() + 3 * testenv::TIMEOUT;
+        loop {
+            // etcd refuses some new watches, because a member may not know a token yet that another member has just made.
+            self.crowd.retain(|watcher| !watcher.has_lost(Watch::Quiet));
+            let watching =
+                self.crowd.iter().filter(|watcher| watcher.has_seen(Watch::Quiet, 1)).count();
+            if watching == CROWD {
+                break;
+            }
+            ensure!(Instant::now() < deadline, "only {watching} clients of the crowd have started");
+            while self.crowd.len() < CROWD.min(watching + CROWD_BATCH) {
                 let log = self.cluster.folder().join("crowd.log");
                 let watcher = Application::start_watcher(&self.config, &access, key, revision, log);
                 self.crowd.push(watcher?);
             }
-            let deadline = Instant::now() + testenv::TIMEOUT;
-            for watcher in &self.crowd {
-                while !watcher.has_seen(Watch::Quiet, 1) {
-                    check_starting(watcher, deadline)?;
-                    sleep(POLL / 10).await;
-                }
-            }
+            sleep(POLL / 5).await;
         }
         // The subject and the control get different cores, if there are two.
         let status = std::fs::read_to_string("/proc/self/status")?;
