@@ -23,8 +23,9 @@
 //! While authentication is off, a request costs two atomic loads here. If authentication is turned on between the arrival of
 //! a request and its check, the request carries no credentials and is refused.
 //!
-//! Passwords are hashed and compared on threads that may block, a few at a time ([`passwords`]). They are not written to the
-//! raft log. The program's log contains no passwords, hashes or tokens: a refused token is logged as a fingerprint.
+//! Passwords are hashed and compared on threads that may block, a few at a time ([`passwords`]). A repeated login needs no such
+//! check ([`known_passwords`]). Passwords are not written to the raft log.
+//! The program's log contains no passwords, hashes or tokens: a refused token is logged as a fingerprint.
 //!
 //! Locks: `rights` is held to copy or replace a pointer, `logouts` and the lock of the simple tokens for one operation on a map. No other
 //! lock is taken meanwhile.
@@ -36,6 +37,7 @@ mod es512;
 mod hash_queue;
 mod identity;
 mod jwt;
+mod known_passwords;
 mod logouts;
 mod operator;
 mod passwords;
@@ -71,8 +73,6 @@ pub(crate) struct Access {
     /// Replaced by a reload. The lock is held only to copy or replace the pointer.
     tokens: RwLock<Arc<Tokens>>,
     logouts: Mutex<Logouts>,
-    /// A digest of the last password that [`Access::require_operator`] has accepted.
-    last_operator: Mutex<Option<[u8; 32]>>,
     pub(crate) passwords: Passwords,
     /// Whether the common name of a client's certificate is accepted as a user name.
     trusts_certificates: bool,
@@ -96,7 +96,6 @@ impl Access {
             rights: RwLock::new(Arc::clone(rights)),
             tokens: RwLock::new(Arc::new(tokens)),
             logouts: Mutex::new(Logouts::since(rights.revision())),
-            last_operator: Mutex::default(),
             passwords,
             trusts_certificates,
             raft_status,
@@ -138,6 +137,7 @@ impl Access {
             }
             Effect::UserChanged { user } => {
                 self.tokens().void_user(user);
+                self.passwords.forget(user);
                 self.logouts.lock().record(user, rights.revision());
             }
             Effect::Disabled => self.tokens().void_all(),
@@ -266,26 +266,23 @@ impl Access {
 
     /// Checks the token of a stream or a waiting call, and returns its user for the requests that the call makes later. Returns `None`
     /// if the call has no token, or authentication is off.
+    ///
+    /// A signed token may be older than the last change of other users or of roles. Other calls refuse it, and their clients log in again. But
+    /// etcd's client closes a watch that is refused, so the token is accepted here while its user's login has not ended.
     pub(crate) async fn authenticate(
         &self,
         credentials: &Credentials,
     ) -> Result<Option<Authenticated>, auth::Error> {
         let has_token = credentials.given().is_some_and(|given| given.token.is_some());
         loop {
-            let before = self.rights().revision();
-            let found = self.identify(credentials).await?;
-            let Some(Identity { user, revision }) = found.filter(|_| has_token) else {
-                return Ok(None);
-            };
+            // A change of a password ends its tokens before it replaces the permissions. So a token that is valid after this line is not
+            // older than the hash in these permissions.
             let rights = self.rights();
-            // A signed token can be ahead of this member.
-            if rights.revision() <= revision {
+            let found = self.identify(credentials).await?;
+            let Some(Identity { user, .. }) = found.filter(|_| has_token) else { return Ok(None) };
+            if self.rights().revision() == rights.revision() {
                 let password_hash = password_hash_of(&rights, &user);
                 return Ok(Some(Authenticated { user, password_hash, outlives_password: false }));
-            }
-            // The password may have changed since the token was issued, so every request has to check the token.
-            if rights.revision() == before {
-                return Ok(None);
             }
         }
     }

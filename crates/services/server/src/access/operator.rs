@@ -4,7 +4,6 @@
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use http::{HeaderMap, header};
-use sha256::Sha256;
 
 use super::{Access, Credentials};
 
@@ -35,15 +34,7 @@ impl Access {
             return self.require_admin(credentials).await;
         };
         let login = self.rights().login(&user)?;
-        // Pages and `etcdctl top` poll, and bcrypt is slow. The hash is part of the digest, so a new password ends it.
-        let mut hash = Sha256::new();
-        hash.update(&login.hash);
-        hash.update([0]);
-        hash.update(&password);
-        let digest = hash.finalize();
-        let last = || self.last_operator.lock();
-        let is_known = *last() == Some(digest);
-        if !is_known && !self.passwords.verify(password, &login).await {
+        if !self.passwords.verify(&user, password, &login).await {
             return Err(auth::Error::AuthFailed);
         }
         if let Some(given) = credentials.given() {
@@ -51,8 +42,6 @@ impl Access {
         }
         // With the revision of the hash, the check fails if users or roles have changed since.
         self.recheck(Some(login.revision))?;
-        self.rights().check_admin(auth::Caller { user: &user, revision: login.revision })?;
-        *last() = Some(digest);
-        Ok(())
+        self.rights().check_admin(auth::Caller { user: &user, revision: login.revision })
     }
 }

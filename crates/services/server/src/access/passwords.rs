@@ -7,7 +7,8 @@ use base64::Engine as _;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
 use base64::prelude::BASE64_STANDARD;
 
-use super::hash_queue::HashQueue;
+use super::hash_queue::{HashQueue, Permit};
+use super::known_passwords::{Digest, KnownPasswords};
 
 /// bcrypt uses no more than this of a password. etcd refuses longer ones.
 const PASSWORD_BYTES_MAX: usize = 72;
@@ -35,6 +36,10 @@ pub(crate) enum PasswordError {
 pub(crate) struct Passwords {
     cost: u32,
     queue: Arc<HashQueue>,
+    known: Arc<KnownPasswords>,
+    /// Number of bcrypt checks so far.
+    #[cfg(test)]
+    checks: std::sync::atomic::AtomicUsize,
 }
 
 impl Passwords {
@@ -50,7 +55,13 @@ impl Passwords {
             );
         }
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        Self { cost: if is_possible { cost } else { COST_DEFAULT }, queue: HashQueue::new(cores) }
+        Self {
+            cost: if is_possible { cost } else { COST_DEFAULT },
+            queue: HashQueue::new(cores),
+            known: Arc::new(KnownPasswords::new()),
+            #[cfg(test)]
+            checks: 0.into(),
+        }
     }
 
     /// Refuses a password that cannot be hashed.
@@ -62,8 +73,28 @@ impl Passwords {
     pub(crate) async fn hash(&self, password: String) -> Result<String, PasswordError> {
         Self::check(&password)?;
         let cost = self.cost;
-        let hash = self.blocking(move || bcrypt::hash_with_result(password, cost).ok()).await;
+        let permit = self.queue.acquire().await;
+        let hash = blocking(permit, move || bcrypt::hash_with_result(password, cost).ok()).await;
         hash.flatten().map(|hash| encode(&hash)).ok_or(PasswordError::Failed)
+    }
+
+    /// Like [`Passwords::hash`], for a user who has a password. If the password and the cost are the same, this returns the user's hash.
+    ///
+    /// Configuration management often sets the same password again. That takes nobody's access away, so it must not end the user's streams.
+    pub(crate) async fn hash_again(
+        &self,
+        user: &str,
+        password: String,
+        login: &Login,
+    ) -> Result<String, PasswordError> {
+        Self::check(&password)?;
+        let stored = std::str::from_utf8(&login.hash).ok().and_then(|hash| hash.parse().ok());
+        if stored.is_some_and(|stored: bcrypt::HashParts| stored.get_cost() == self.cost)
+            && self.verify(user, password.clone(), login).await
+        {
+            return Ok(BASE64_STANDARD.encode(&login.hash));
+        }
+        self.hash(password).await
     }
 
     /// Hashes a password from a log entry of etcd before 3.5, see [`machine::PasswordHasher`]. Blocks. The cost is fixed, because flags
@@ -81,31 +112,63 @@ impl Passwords {
         decoded.map_or(hash, |bytes| BASE64_STANDARD.encode(bytes))
     }
 
-    /// Returns true if the password matches the user's hash.
-    pub(crate) async fn verify(&self, password: String, login: &Login) -> bool {
-        let hash = login.hash.clone();
-        let is_right = self.blocking(move || {
-            // A malformed hash matches no password.
-            std::str::from_utf8(&hash)
-                .is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false))
-        });
-        is_right.await.unwrap_or(false)
+    /// Returns true if the password matches the user's hash. Logins that wait for the same check share it.
+    pub(crate) async fn verify(&self, user: &str, password: String, login: &Login) -> bool {
+        let digest = self.known.digest(&login.hash, &password);
+        if self.known.is_correct(user, digest) {
+            return true;
+        }
+        let check = self.known.share_check(user, digest);
+        // If the login that runs the check gives up, the next one takes over.
+        *check.get_or_init(|| self.check_with_bcrypt(user, password, login, digest)).await
     }
 
-    async fn blocking<T: Send + 'static>(
+    async fn check_with_bcrypt(
         &self,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Option<T> {
-        // The permit moves to the thread: a client that leaves does not free its place while its hash is still being
-        // computed.
+        user: &str,
+        password: String,
+        login: &Login,
+        digest: Digest,
+    ) -> bool {
         let permit = self.queue.acquire().await;
-        let done = tokio::task::spawn_blocking(move || {
-            let done = work();
-            drop(permit);
-            done
+        // Another check may have ended during the wait.
+        if self.known.is_correct(user, digest) {
+            return true;
+        }
+        #[cfg(test)]
+        self.checks.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let (known, user, hash) = (Arc::clone(&self.known), user.to_owned(), login.hash.clone());
+        let is_correct = blocking(permit, move || {
+            // A malformed hash matches no password.
+            let is_correct = std::str::from_utf8(&hash)
+                .is_ok_and(|hash| bcrypt::verify(password, hash).unwrap_or(false));
+            // On this thread, so that the check is of use even if its client has left.
+            if is_correct {
+                known.remember(&user, digest);
+            }
+            is_correct
         });
-        done.await.ok()
+        is_correct.await.unwrap_or(false)
     }
+
+    /// Drops what is remembered of a user's password.
+    pub(super) fn forget(&self, user: &str) {
+        self.known.forget(user);
+    }
+}
+
+/// Runs a hash on a thread that may block. The permit moves to the thread: a client that leaves does not free its place while its hash is still
+/// being computed.
+async fn blocking<T: Send + 'static>(
+    permit: Permit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let done = tokio::task::spawn_blocking(move || {
+        let done = work();
+        drop(permit);
+        done
+    });
+    done.await.ok()
 }
 
 /// Returns a hash in the form that log entries carry.
@@ -140,8 +203,51 @@ mod tests {
             let hash = passwords.hash(password.to_owned()).await.unwrap();
             let text = BASE64_STANDARD.decode(hash).unwrap();
             assert!(text.starts_with(b"$2a$04$") && text.len() == 60);
-            assert!(passwords.verify(password.to_owned(), &login(&text)).await);
-            assert!(!passwords.verify("other".to_owned(), &login(&text)).await);
+            assert!(passwords.verify("u", password.to_owned(), &login(&text)).await);
+            assert!(!passwords.verify("u", "other".to_owned(), &login(&text)).await);
+        }
+    }
+
+    fn checks(passwords: &Passwords) -> usize {
+        passwords.checks.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    async fn stored(passwords: &Passwords, password: &str) -> Login {
+        login(&BASE64_STANDARD.decode(passwords.hash(password.to_owned()).await.unwrap()).unwrap())
+    }
+
+    #[tokio::test]
+    async fn thousand_logins_of_one_user_cost_one_bcrypt_check() {
+        let passwords = Passwords::new(4);
+        let login = stored(&passwords, "right").await;
+        for _ in 0..2 {
+            let logins = (0..500).map(|_| passwords.verify("u", "right".to_owned(), &login));
+            assert_eq!(futures_util::future::join_all(logins).await, [true; 500]);
+        }
+        assert_eq!(checks(&passwords), 1);
+    }
+
+    #[tokio::test]
+    async fn wrong_and_replaced_passwords_cost_a_check_each_and_are_refused() {
+        let passwords = Passwords::new(4);
+        let (old, new) = (stored(&passwords, "old").await, stored(&passwords, "new").await);
+        assert!(passwords.verify("u", "old".to_owned(), &old).await);
+        for (password, login) in [("wrong", &old), ("wrong", &old), ("old", &new), ("old", &new)] {
+            assert!(!passwords.verify("u", password.to_owned(), login).await);
+        }
+        // The wrong ones have not displaced the right one.
+        assert!(passwords.verify("u", "old".to_owned(), &old).await);
+        assert_eq!(checks(&passwords), 5);
+    }
+
+    #[tokio::test]
+    async fn hash_stays_only_for_the_same_password_and_cost() {
+        let login = stored(&Passwords::new(4), "same").await;
+        for (cost, password, stays) in [(4, "same", true), (4, "other", false), (5, "same", false)]
+        {
+            let passwords = Passwords::new(cost);
+            let hash = passwords.hash_again("u", password.to_owned(), &login).await.unwrap();
+            assert_eq!(BASE64_STANDARD.decode(hash).unwrap() == login.hash, stays);
         }
     }
 
@@ -150,15 +256,15 @@ mod tests {
     async fn password_hash_of_real_etcd_matches() {
         let alice = login(b"$2a$10$G8vV6dY8GpLj8QgVoF4uueXcAPHDYatMAWLse7atE.rNveA08kyUi");
         let passwords = Passwords::new(4);
-        assert!(passwords.verify("alicepw".to_owned(), &alice).await);
-        assert!(!passwords.verify("alicepw2".to_owned(), &alice).await);
+        assert!(passwords.verify("u", "alicepw".to_owned(), &alice).await);
+        assert!(!passwords.verify("u", "alicepw2".to_owned(), &alice).await);
     }
 
     #[tokio::test]
     async fn password_never_matches_a_malformed_hash() {
         let passwords = Passwords::new(4);
         for hash in [&b""[..], b"$2a$04$short", b"\xff\xfe"] {
-            assert!(!passwords.verify(String::new(), &login(hash)).await);
+            assert!(!passwords.verify("u", String::new(), &login(hash)).await);
         }
     }
 

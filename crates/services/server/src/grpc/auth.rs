@@ -44,12 +44,19 @@ async fn propose(call: &Call, op: Op) -> Result<(Option<ResponseHeader>, Answer)
     Ok((Some(call.server().header(answer.revision)), found))
 }
 
-/// Hashes a password. While authentication is on, the caller must have an identity: hashing is slow, and not for
+/// Hashes a user's password. While authentication is on, the caller must have an identity: hashing is slow, and not for
 /// anonymous callers.
-async fn hash(call: &Call, password: String) -> Result<String, Status> {
+async fn hash(call: &Call, user: &str, password: String) -> Result<String, Status> {
+    let access = &call.server().access;
     Passwords::check(&password).map_err(|error| of_password(&error))?;
-    call.server().access.require_identity(call.credentials()).await.map_err(status::of_auth)?;
-    call.server().access.passwords.hash(password).await.map_err(|error| of_password(&error))
+    access.require_identity(call.credentials()).await.map_err(status::of_auth)?;
+    // Otherwise the duration would tell any user whether a guess is right.
+    let may_compare = access.require_admin(call.credentials()).await.is_ok();
+    let hash = match access.rights().login(user) {
+        Ok(login) if may_compare => access.passwords.hash_again(user, password, &login).await,
+        Ok(_) | Err(_) => access.passwords.hash(password).await,
+    };
+    hash.map_err(|error| of_password(&error))
 }
 
 /// Checks the password, proposes the login, and returns the user's token.
@@ -60,7 +67,7 @@ async fn log_in(
     loop {
         let login = server.access.rights().login(&request.name);
         let login = login.map_err(|refused| refuse_login(&request.name, refused))?;
-        if !server.access.passwords.verify(request.password.clone(), &login).await {
+        if !server.access.passwords.verify(&request.name, request.password.clone(), &login).await {
             tracing::info!(user_name = request.name, "invalid password");
             return Err(refuse_login(&request.name, auth::Error::AuthFailed));
         }
@@ -135,7 +142,7 @@ pub(super) async fn user_add(
     let password = std::mem::take(&mut user.password);
     user.hashed_password = match user.options {
         Some(options) if options.no_password => String::new(),
-        _ => hash(call, password).await?,
+        _ => hash(call, &user.name, password).await?,
     };
     let (header, _) = propose(call, Op::AuthUserAdd(user)).await?;
     Ok(AuthUserAddResponse { header })
@@ -148,7 +155,7 @@ pub(super) async fn user_change_password(
     let password = std::mem::take(&mut user.password);
     user.hashed_password = match password.is_empty() {
         true => Passwords::canonical(user.hashed_password),
-        false => hash(call, password).await?,
+        false => hash(call, &user.name, password).await?,
     };
     let (header, _) = propose(call, Op::AuthUserChangePassword(user)).await?;
     Ok(AuthUserChangePasswordResponse { header })

@@ -179,7 +179,7 @@ impl Requester {
             return (*matched == user.password).then_some(user);
         }
         let login = Login { hash: user.password.clone().into(), revision: 0 };
-        if server.access.passwords.verify(password, &login).await {
+        if server.access.passwords.verify(&name, password, &login).await {
             self.matched_hash.get_or_init(|| user.password.clone());
             return Some(user);
         }
