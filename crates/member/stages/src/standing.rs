@@ -5,7 +5,7 @@
 //! ```text
 //!             three heartbeats                      2.5 election timeouts
 //!  InTouch ──────────────────────► OutOfTouch ───────────────────────────────► Stuck
-//!     ▲                            new writes wait, unsent         they are handed back, and streams end
+//!     ▲                            new writes wait, unsent         they are handed back, and streams move
 //!     └──────────────────────── a round trip, and the missing entries ─────────────┘
 //! ```
 //!
@@ -19,7 +19,8 @@
 //! | `StalledDisk` | [`crate::stall`] | no | at once |
 //!
 //! Slow is not stuck: a member that is three seconds behind is the best that a client with one endpoint has. No attempt of that client
-//! would be held for as long as the lag, so it would starve. The only voter is never stuck.
+//! would be held for as long as the lag, so it would starve. For the same reason, a stuck member that still applies entries keeps the reads
+//! that can wait for them ([`Standing::lag`]), and the streams that cannot move. The only voter is never stuck.
 //!
 //! A member that is cut off is in touch again when a read index request gets its response. That proves that the leader and a quorum hear
 //! it, which a heartbeat does not. A leader has such a proof on each tick ([`crate::authority`]). A follower asks only when it is in
@@ -42,6 +43,10 @@ pub const HOLD_MIN: Duration = Duration::from_millis(350);
 /// Longest such time. A client with other endpoints loses this much whenever its turn comes to the stuck member.
 const HOLD_MAX: Duration = Duration::from_secs(3);
 
+/// For how long a stuck member keeps the streams whose applications would notice their end. It took at least two seconds to become stuck, so
+/// these streams outlast a fault of 20 seconds, as they do in etcd.
+pub const STREAMS_KEPT: Duration = Duration::from_secs(18);
+
 /// How a member stands with its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Standing {
@@ -51,6 +56,9 @@ pub struct Standing {
     pub is_cut_off: bool,
     /// Whether it has had no leader for three election timeouts. As in etcd, streams that require a leader then end.
     pub has_lost_leader: bool,
+    /// Set while a stuck member still serves reads and events, only late: by at most this many election timeouts. It has applied an entry
+    /// within the last seven of them.
+    pub lag: Option<u32>,
 }
 
 /// See the [module's documentation](self).
@@ -61,7 +69,7 @@ pub enum State {
     InTouch,
     /// A write first waits for a linearizable read, which shows that it can succeed here.
     OutOfTouch,
-    /// Besides, a call that has waited for its [`hold_time`] is handed back, and streams end.
+    /// Besides, a call that has waited for its [`hold_time`] is handed back, and streams that can move end.
     Stuck(Cause),
 }
 

@@ -49,6 +49,8 @@ pub(crate) struct Monitor {
     idle_ticks: u64,
     /// [`Monitor::idle_ticks`] when a committed entry last arrived.
     advanced_at_idle: u64,
+    /// The last tick at which an entry was applied.
+    applied_at: u64,
     /// The last message from a leader, or the last response to a read index request.
     heard_at: u64,
     /// The oldest read index request since the last response.
@@ -126,6 +128,9 @@ impl Monitor {
         if facts.commit > self.facts.commit {
             self.advanced_at_idle = self.idle_ticks;
         }
+        if facts.applied > self.facts.applied {
+            self.applied_at = self.now;
+        }
         self.facts = facts;
         if facts.is_sole_voter {
             self.confirmed(facts.commit);
@@ -179,11 +184,28 @@ impl Monitor {
 
     pub(crate) fn standing(&self) -> Standing {
         let leaderless_ticks = self.leaderless_since.map_or(0, |since| self.now - since);
+        let state = self.state();
         Standing {
-            state: self.state(),
+            state,
+            lag: self.lag(state),
             is_cut_off: self.cut_off_since.is_some(),
             has_lost_leader: leaderless_ticks >= LEADERLESS_TIMEOUTS * self.election_ticks,
         }
+    }
+
+    /// See [`Standing::lag`].
+    fn lag(&self, state: State) -> Option<u32> {
+        let is_slow = matches!(state, State::Stuck(Cause::SlowLink | Cause::SlowApply));
+        if !is_slow || self.now - self.applied_at >= LAG_TIMEOUTS * self.election_ticks {
+            return None;
+        }
+        let timeouts = self.unapplied_ticks().div_ceil(self.election_ticks).max(LAG_TIMEOUTS);
+        Some(u32::try_from(timeouts).unwrap_or(u32::MAX))
+    }
+
+    /// Returns for how long the member has known of the oldest committed entry that it has not applied.
+    fn unapplied_ticks(&self) -> u64 {
+        self.targets.front().map_or(0, |target| self.now - target.known_at)
     }
 
     fn state(&self) -> State {
@@ -193,7 +215,6 @@ impl Monitor {
         let missing_ticks =
             first_missing.map_or(0, |target| self.idle_ticks - target.known_at_idle);
         let halted_ticks = missing_ticks.min(self.idle_ticks - self.advanced_at_idle);
-        let unapplied_ticks = self.targets.front().map_or(0, |target| self.now - target.known_at);
 
         if self.facts.is_sole_voter {
             State::InTouch
@@ -203,7 +224,7 @@ impl Monitor {
             State::Stuck(Cause::CutOff)
         } else if halted_ticks >= stuck_ticks {
             State::Stuck(Cause::SlowLink)
-        } else if unapplied_ticks >= LAG_TIMEOUTS * self.election_ticks {
+        } else if self.unapplied_ticks() >= LAG_TIMEOUTS * self.election_ticks {
             State::Stuck(if missing_ticks >= stuck_ticks {
                 Cause::SlowLink
             } else {

@@ -112,6 +112,22 @@ fn slow_link_is_stuck_only_beyond_the_request_timeout() {
 }
 
 #[test]
+fn stuck_member_has_a_lag_only_while_it_applies_entries() {
+    let mut monitor = follower();
+    let mut lag_after = |ticks: std::ops::RangeInclusive<u64>, applied: fn(u64) -> u64| {
+        for tick in ticks {
+            monitor.heard_leader(LogIndex(10 * tick));
+            monitor.tick(1, at(applied(tick), applied(tick)), |_| false);
+        }
+        monitor.standing().lag
+    };
+    assert_eq!(lag_after(1..=70, |tick| tick), None);
+    assert_eq!(lag_after(71..=100, |tick| tick), Some(9));
+    assert_eq!(lag_after(101..=169, |_| 100), Some(16));
+    assert_eq!(lag_after(170..=170, |_| 100), None);
+}
+
+#[test]
 fn slow_disk_is_stuck_only_beyond_the_request_timeout() {
     for (lag, expected) in [(70, vec![]), (71, vec![(71, Stuck(Cause::SlowApply))])] {
         let (changes, _) = run(&mut follower(), |monitor, tick| {

@@ -39,7 +39,7 @@ use memory::Reservation;
 use mvcc::watch::{Limits, Queue, Stats, StreamId, WatchSpec};
 use mvcc::{EventBatch, StorageError};
 use stages::watch::{WatchStage, Work};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 use crate::observe::traffic::StreamClient;
 use crate::pipeline::mailbox::{Receiver, Sender, Wait};
@@ -73,8 +73,6 @@ pub(crate) enum Mail {
         permit: Option<OwnedSemaphorePermit>,
     },
     Query(Query),
-    /// See [`Watching::send_resume_points`]. The sender reports that the messages are queued.
-    ResumePoints(Leaving, oneshot::Sender<()>),
     /// Another thread could not read history.
     Failure(StorageError),
 }
@@ -82,15 +80,6 @@ pub(crate) enum Mail {
 /// Names a stream in the mailbox. Unlike a [`StreamId`], the stream knows it before the hub has opened it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct StreamKey(u64);
-
-/// The streams whose clients will have to resume their watches.
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Leaving {
-    /// This stream, which ends after the messages.
-    One(StreamKey),
-    /// All streams. They go on until their connections close.
-    All,
-}
 
 /// A change of one stream. [`Request::Open`] is the first, and [`Request::Close`] the last.
 #[derive(Debug)]
@@ -143,6 +132,8 @@ pub(crate) struct Watching {
     events: Mutex<Option<Reservation>>,
     /// The hub's counters after its last turn. Locked to copy them.
     stats: Mutex<Stats>,
+    /// See [`Watching::prepare_closing`].
+    closing: watch::Sender<bool>,
     /// Locked for a turn, by the watch thread or the apply stage. It is poisoned if one of them has panicked.
     state: sync::Mutex<State>,
 }
@@ -180,6 +171,7 @@ impl Watching {
             events_bytes: AtomicUsize::new(0),
             events: Mutex::default(),
             stats: Mutex::default(),
+            closing: watch::Sender::default(),
             state: sync::Mutex::new(State { stage, last_events: 0, streams: HashMap::new() }),
         }
     }
@@ -244,12 +236,17 @@ impl Watching {
         self.inbox.send_all([Mail::Work(work)]);
     }
 
-    /// Tells the watchers of these streams [where to resume](mvcc::watch::Hub::send_resume_points). Returns false if the stage has not
-    /// queued the messages within an election timeout: it may be waiting for a stalled disk.
-    pub(crate) async fn send_resume_points(&self, leaving: Leaving) -> bool {
-        let (sender, queued) = oneshot::channel();
-        self.inbox.send_all([Mail::ResumePoints(leaving, sender)]);
-        matches!(tokio::time::timeout(self.server.config.election, queued).await, Ok(Ok(())))
+    /// Lets the streams tell their clients where to resume, before the member closes its connections. Waits for at most an election timeout,
+    /// because a client may not read.
+    pub(crate) async fn prepare_closing(&self) {
+        self.closing.send_replace(true);
+        let _ = tokio::time::timeout(self.server.config.election, self.closing.closed()).await;
+        self.closing.send_replace(false);
+    }
+
+    /// Returns a receiver that turns true in [`Watching::prepare_closing`]. A stream drops it when its connection may close.
+    pub(crate) fn closing(&self) -> watch::Receiver<bool> {
+        self.closing.subscribe()
     }
 
     /// Returns statistics of the hub, and the number of messages that wait for their streams.
@@ -289,7 +286,7 @@ impl Watching {
         let (mut batch, mut work, mut requests) = (VecDeque::new(), Vec::new(), Vec::new());
         let mut deadline = None;
         while inbox.take(&mut batch, deadline) != Wait::Closed {
-            let (mut bytes, mut queries, mut leavings) = (0, Vec::new(), Vec::new());
+            let (mut bytes, mut queries) = (0, Vec::new());
             for mail in batch.drain(..) {
                 match mail {
                     Mail::Work(next) => {
@@ -302,7 +299,6 @@ impl Watching {
                         requests.push((stream, request, permit))
                     }
                     Mail::Query(query) => queries.push(query),
-                    Mail::ResumePoints(leaving, queued) => leavings.push((leaving, queued)),
                     Mail::Failure(error) => return Err(error),
                 }
             }
@@ -318,15 +314,8 @@ impl Watching {
             for Query(read) in queries {
                 read(&state);
             }
-            for (leaving, _) in &leavings {
-                self.queue_resume_points(&mut state, *leaving);
-            }
             deadline = state.stage.deadline(self.epoch.elapsed()).map(|due| self.epoch + due);
             self.release(state);
-            for (_, queued) in leavings {
-                // Fails if the caller no longer waits.
-                let _ = queued.send(());
-            }
             self.mailbox_bytes.fetch_sub(bytes, Ordering::Relaxed);
         }
         Ok(())
@@ -362,25 +351,6 @@ impl Watching {
                 stage.close_stream(id());
                 streams.remove(&stream);
                 self.streams.remove();
-            }
-        }
-    }
-
-    fn queue_resume_points(&self, state: &mut State, leaving: Leaving) {
-        let State { stage, streams, .. } = state;
-        // A member that is not in touch may have missed a compaction.
-        let compacted = match self.server.health.standing.is_in_touch() {
-            true => self.server.storage.store.compact_revision(),
-            false => i64::MAX,
-        };
-        match leaving {
-            Leaving::All => {
-                streams.values().for_each(|(id, _)| stage.hub.send_resume_points(*id, compacted));
-            }
-            Leaving::One(key) => {
-                let Some((id, _)) = streams.get(&key) else { return };
-                stage.hub.send_resume_points(*id, compacted);
-                stage.hub.end_stream(*id);
             }
         }
     }

@@ -37,7 +37,7 @@ use super::messages::{Request, Response};
 use super::methods::{Kind, Method};
 use super::services::Services;
 use super::stream_end::{self, Guard};
-use super::{admission, receive, response};
+use super::{admission, hand_back, receive, response};
 use crate::access::{ConnectionInfo, Credentials};
 use crate::observe::audit::{Class, Fields};
 use crate::observe::metrics::calls::CallRecord;
@@ -292,7 +292,7 @@ impl Call {
         let authenticated = tokio::select! {
             biased;
             authenticated = self.server().access.authenticate(&self.credentials) => authenticated,
-            end = stream_end::stuck(self) => return Err(end),
+            end = stream_end::stuck(self.server()), if hand_back::client_moves_on(self) => return Err(end),
         };
         // An invalid token stays, so that each request that needs a user is refused in its own way.
         if let Ok(Some(user)) = authenticated {
@@ -468,7 +468,7 @@ impl Call {
         responses: impl Stream<Item = Result<T, Status>> + Send + 'static,
         end: Status,
     ) -> Body {
-        response::of_stream(Guard::new(stream_end::leader_lost(self, end)).over(responses))
+        response::of_stream(Guard::new(stream_end::required_leader_lost(self, end)).over(responses))
     }
 }
 

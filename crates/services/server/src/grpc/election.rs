@@ -4,6 +4,8 @@
 //! Upstream: `server/etcdserver/api/v3election`, `client/v3/concurrency/election.go` (3.5). Differs: a campaign fails when its key
 //! is gone; in etcd it succeeds when the older keys are gone too.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use proto::etcdserverpb::{
     ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchResponse,
@@ -92,7 +94,9 @@ pub(super) async fn observe(call: &Call, request: LeaderRequest) -> Result<Body,
             }
         }
     });
-    let responses = Guard::new(stream_end::stuck(call)).over(ReceiverStream::new(receiver));
+    let server = Arc::clone(call.server());
+    let stuck = async move { stream_end::stuck_for_long(&server, false).await };
+    let responses = Guard::new(stuck).over(ReceiverStream::new(receiver));
     Ok(call.stream_while_led(responses, Error::NoLeader.into()))
 }
 

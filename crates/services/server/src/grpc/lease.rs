@@ -21,7 +21,7 @@ use tonic::{Status, Streaming};
 use super::call::Call;
 use super::pipelined::Pipelined;
 use super::stream_end::{self, Guard};
-use super::{grpc_go_errors, status};
+use super::{grpc_go_errors, hand_back, status};
 use crate::access::{Credentials, Identity};
 use crate::observe::traces;
 use crate::ops::leases;
@@ -46,6 +46,7 @@ pub(super) async fn lease_revoke(
 pub(super) fn lease_keep_alive(call: &Call, requests: Streaming<LeaseKeepAliveRequest>) -> Body {
     let (server, credentials) = (Arc::clone(call.server()), call.lasting_credentials());
     let lane = Arc::new(RenewalLane::default());
+    let moves_on = hand_back::client_moves_on(call);
     let renewals = requests.map(move |request| {
         let (server, credentials) = (Arc::clone(&server), credentials.clone());
         let lane = Arc::clone(&lane);
@@ -54,12 +55,14 @@ pub(super) fn lease_keep_alive(call: &Call, requests: Streaming<LeaseKeepAliveRe
             tokio::select! {
                 biased;
                 response = keep_alive(&server, &credentials, id, &lane) => response,
-                end = stream_end::renewal_is_overdue(&server) => Err(end),
+                end = stream_end::renewal_is_overdue(&server, moves_on) => Err(end),
             }
         }
     });
     let responses = Pipelined::new(renewals, Arc::clone(&call.server().leases.pipelined));
-    let responses = Guard::new(stream_end::quarantined(call.server())).over(responses);
+    let server = Arc::clone(call.server());
+    let responses =
+        Guard::new(async move { stream_end::quarantined(&server).await }).over(responses);
     call.stream_while_led(responses, Error::NoLeader.into())
 }
 

@@ -33,6 +33,7 @@ use super::stream_end::{self, Guard};
 use super::{kv, response, status};
 use crate::access::Identity;
 use crate::observe::traces;
+use crate::pipeline::reads::Patience;
 use crate::state::Server;
 
 /// Keys in the first page. Later pages are resized when the size of the pairs is known.
@@ -72,8 +73,8 @@ pub(super) async fn start(call: &Call, request: RangeRequest) -> Result<Body, St
     let span = traces::range_stream(credentials.span.as_ref(), &request);
     if !request.serializable {
         tokio::select! {
-            confirmed = server.raft.linearizable() => confirmed.map_err(|refusal| status::of(&refusal))?,
-            end = stream_end::leader_lost(call, Status::unknown(no_leader_told())) => return Err(end),
+            confirmed = server.raft.linearizable_with(Patience::WhileApplying) => confirmed.map_err(|refusal| status::of(&refusal))?,
+            end = stream_end::required_leader_lost(call, Status::unknown(no_leader_told())) => return Err(end),
         }
     }
     let identity = server.access.identify(credentials).await.map_err(status::of_auth)?;
@@ -81,7 +82,7 @@ pub(super) async fn start(call: &Call, request: RangeRequest) -> Result<Body, St
     pages.list(call).await?;
     let pages = Box::pin(call.services().quick_reads().clone().stream(pages));
     let end = Status::unknown(format!("rangeKeys: context cancelled: {}", no_leader_told()));
-    let guard = Guard::new(stream_end::leader_lost(call, end));
+    let guard = Guard::new(stream_end::required_leader_lost(call, end));
     Ok(response::of_raw_stream(Guarded { pages: Some(pages), guard, _span: span }))
 }
 

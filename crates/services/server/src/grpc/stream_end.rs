@@ -1,11 +1,15 @@
 //! The reasons for which a member ends its streams. Each function completes with the status when its reason holds.
 //!
+//! Ending a stream is not free: many libraries never open it again, and the others may have to log in. etcd leaves a stream open in a
+//! fault, so a stuck member first ends only the streams whose applications cannot notice.
+//!
 //! | Reason | Ends |
 //! | --- | --- |
 //! | [`quarantined`] | watch and keep-alive streams, at once |
-//! | [`stuck`] | watch streams, after their watchers are told where to resume; the observers of an election |
+//! | [`leader_lost`] | all streams whose client requires a leader, as in etcd |
+//! | [`stuck`] | watch streams that can move unnoticed: [`super::watch`] decides which |
+//! | [`stuck_for_long`] | all watch streams, and the observers of an election |
 //! | [`renewal_is_overdue`] | a keep-alive stream. A stuck member that still hears its leader can renew leases, and keeps these streams |
-//! | [`leader_lost`] | all streams whose client requires a leader |
 
 use std::fmt;
 use std::pin::Pin;
@@ -19,6 +23,7 @@ use tonic::Status;
 
 use super::call::Call;
 use crate::pipeline::health::QUARANTINED;
+use crate::pipeline::standing::Stuck;
 use crate::state::Server;
 
 /// Returns the status with which a stuck member ends a stream. Clients resume after `Unavailable`, unless its text is `no leader`.
@@ -26,49 +31,68 @@ pub(super) fn stuck_status() -> Status {
     Status::unavailable("etcdserver: member cannot keep up with its cluster; use another member")
 }
 
-pub(super) fn quarantined(server: &Server) -> impl Future<Output = Status> + Send + Sync + use<> {
-    let quarantined = server.health.quarantined.wait_for(true);
-    async {
-        quarantined.await;
-        Status::unavailable(QUARANTINED)
-    }
+pub(super) async fn quarantined(server: &Server) -> Status {
+    server.health.quarantined.wait_for(true).await;
+    Status::unavailable(QUARANTINED)
 }
 
-/// A new stream is served for a moment, so a client that has no better member gets what this member has.
-///
-/// The watch of a waiting lock call ends only for a stalled disk. A member that is cut off could not take the call's key out of the queue.
-pub(super) fn stuck(call: &Call) -> impl Future<Output = Status> + Send + Sync + use<> {
-    let (server, begun) = (Arc::clone(call.server()), Instant::now());
-    let is_internal = call.services().is_internal();
-    async move {
-        let limit = |cause, stuck_for| {
-            (!is_internal || cause == Cause::StalledDisk).then(|| stream_time(stuck_for))
-        };
-        server.health.standing.wait_stuck(begun, limit).await;
-        stuck_status()
-    }
-}
-
-/// For a renewal that begins now. A member that is not cut off may still get the leader's response, so it waits longer.
-pub(super) async fn renewal_is_overdue(server: &Server) -> Status {
+/// Only for a client that moves to another member by itself.
+pub(super) async fn stuck(server: &Server) -> Status {
     let begun = Instant::now();
-    sleep(HOLD_MIN).await;
-    let limit =
-        |cause, _| Some(if cause == Cause::CutOff { HOLD_MIN } else { server.config.election });
-    // Boxed, so that other renewals do not pay for the size of this future.
-    Box::pin(server.health.standing.wait_stuck(begun, limit)).await;
+    server.health.standing.wait_stuck(|stuck| Some(served_until(stuck, begun))).await;
     stuck_status()
 }
 
-/// Never completes unless the call requires a leader. etcd has a different status `end` for each kind of stream.
-pub(super) fn leader_lost(
+/// From then on, a client is as well off as if its member had stopped.
+///
+/// The member's own watch for a waiting lock call `is_internal`, and ends only for a stalled disk. A member that is cut off could not take the
+/// call's key out of the queue.
+pub(super) async fn stuck_for_long(server: &Server, is_internal: bool) -> Status {
+    let begun = Instant::now();
+    let end = |stuck: Stuck| {
+        if is_internal && stuck.cause != Cause::StalledDisk {
+            return None;
+        }
+        Some(stuck.all_streams_end_at()?.max(served_until(stuck, begun)))
+    };
+    server.health.standing.wait_stuck(end).await;
+    stuck_status()
+}
+
+/// A new stream is served for a moment, so a client that has no better member gets what this member has.
+fn served_until(stuck: Stuck, begun: Instant) -> Instant {
+    begun + stream_time(stuck.duration_at(begun))
+}
+
+/// For a renewal that begins now. A client that `moves_on` opens a new stream by itself, and saves its lease at another member. A member that
+/// is not cut off may still get the leader's response, so it waits longer.
+pub(super) async fn renewal_is_overdue(server: &Server, moves_on: bool) -> Status {
+    let begun = Instant::now();
+    sleep(HOLD_MIN).await;
+    let end = |stuck: Stuck| {
+        let limit = if stuck.cause == Cause::CutOff { HOLD_MIN } else { server.config.election };
+        let earliest = if moves_on { stuck.since } else { stuck.all_streams_end_at()? };
+        Some(earliest.max(begun + limit))
+    };
+    // Boxed, so that other renewals do not pay for the size of this future.
+    Box::pin(server.health.standing.wait_stuck(end)).await;
+    stuck_status()
+}
+
+/// Only for a client that requires a leader.
+pub(super) async fn leader_lost(server: &Server) {
+    server.health.standing.wait_for(|standing| standing.has_lost_leader).await;
+}
+
+/// Like [`leader_lost`], but never completes unless the call requires a leader. etcd has a different status `end` for each kind of stream.
+pub(super) fn required_leader_lost(
     call: &Call,
     end: Status,
 ) -> impl Future<Output = Status> + Send + Sync + use<> {
     let server = call.requires_leader().then(|| Arc::clone(call.server()));
     async move {
         let Some(server) = server else { return std::future::pending().await };
-        server.health.standing.wait_for(|standing| standing.has_lost_leader).await;
+        leader_lost(&server).await;
         end
     }
 }

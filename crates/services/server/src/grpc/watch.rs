@@ -5,13 +5,13 @@
 //! encoded here. So the stream does not use tonic's encoder, which also copies each response into a buffer that never shrinks:
 //! [`Responses`] is the body of the response, which it sends in chunks (`output`).
 //!
-//! A stream gets no events that a new stream of its client would not get: see [`permissions`].
+//! A stream gets no events that a new stream of its client would not get: see [`permissions`]. [`end`] decides when and how it ends.
 
+mod end;
 mod output;
 mod permissions;
 
 use std::collections::{HashMap, VecDeque};
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -25,13 +25,11 @@ use mvcc::watch::{Body, Message, RereadError, Taken};
 use otlp::Span;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
-use rpc::errors::Error;
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tonic::{Status, Streaming};
 
 use super::call::Call;
-use super::stream_end::{self, Guard};
 use super::{grpc_go_errors, status};
 use crate::access::{Credentials, Identity};
 use crate::driver::watching::{CHUNK_BYTES, OpenStream, SMALL_CHUNK_BYTES};
@@ -40,6 +38,7 @@ use crate::observe::traces;
 use crate::observe::traffic::{self, StreamClient};
 use crate::state::Server;
 use crate::state::rate_limits::range_has_prefix;
+use end::{End, Outcome, Reason};
 use output::Output;
 pub(super) use permissions::LOGIN_ENDED;
 use permissions::{Passed, Permissions};
@@ -61,7 +60,7 @@ pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::bo
         remote: connection.remote,
     };
     let stream = Arc::new(OpenStream::new(call.services().watching()));
-    let (end, ended) = oneshot::channel();
+    let (failed, client_error) = oneshot::channel();
     let credentials = call.lasting_credentials();
     let spans = credentials.span.is_some().then(|| Arc::new(Spans::default()));
     let permissions = Permissions::new(server, credentials.clone());
@@ -69,42 +68,18 @@ pub(super) fn start(call: &Call, requests: Streaming<WatchRequest>) -> tonic::bo
     let caller =
         Caller { server: Arc::clone(server), credentials, client, is_external: call.is_external() };
     let reader = Reader { stream: Arc::clone(&stream), caller, passed, spans: spans.clone() };
-    let reading = tokio::spawn(read_requests(reader, requests, end));
+    let reading = tokio::spawn(read_requests(reader, requests, failed));
     tonic::body::Body::new(Responses {
         server: Arc::clone(server),
-        guard: guard(call, Arc::clone(&stream)),
+        end: End::new(call, Arc::clone(&stream), client_error),
         permissions,
         stream,
         fragment_bytes: server.message_bytes_max(),
         messages: VecDeque::new(),
         output: Output::default(),
         state: State::Open,
-        client_error: Some(ended),
         spans,
         reading: reading.abort_handle(),
-    })
-}
-
-/// Returns the guard that ends the stream for the member's sake.
-fn guard(call: &Call, stream: Arc<OpenStream>) -> Guard {
-    let quarantined = stream_end::quarantined(call.server());
-    let leader_lost = stream_end::leader_lost(call, Error::NoLeader.into());
-    let stuck = stream_end::stuck(call);
-    let stuck = async move {
-        let status = stuck.await;
-        if stream.end().await {
-            // The queue ends the stream, after the messages that say where to resume.
-            std::future::pending::<()>().await;
-        }
-        status
-    };
-    Guard::new(async {
-        tokio::select! {
-            biased;
-            status = quarantined => status,
-            status = leader_lost => status,
-            status = stuck => status,
-        }
     })
 }
 
@@ -112,7 +87,7 @@ fn guard(call: &Call, stream: Arc<OpenStream>) -> Guard {
 async fn read_requests(
     reader: Reader,
     mut requests: Streaming<WatchRequest>,
-    end: oneshot::Sender<Status>,
+    failed: oneshot::Sender<Status>,
 ) {
     let stream = &reader.stream;
     stream.start(reader.caller.client.clone()).await;
@@ -142,7 +117,7 @@ async fn read_requests(
                     "failed to receive watch request from gRPC stream"
                 );
                 // This fails only if the response stream has ended as well.
-                let _ = end.send(grpc_go_errors::translate(status));
+                let _ = failed.send(grpc_go_errors::translate(status));
                 return;
             }
         }
@@ -342,10 +317,9 @@ struct Responses {
     /// Dropped after the messages, so that closing it releases their memory in the pool.
     stream: Arc<OpenStream>,
     state: State,
-    client_error: Option<oneshot::Receiver<Status>>,
     spans: Option<Arc<Spans>>,
     reading: AbortHandle,
-    guard: Guard,
+    end: End,
 }
 
 #[derive(Debug)]
@@ -368,29 +342,28 @@ impl Responses {
         }
     }
 
-    /// Returns the status that ends the stream, if it must end.
-    fn end(&mut self, context: &mut Context<'_>) -> Option<Status> {
-        if let Poll::Ready(status) = self.guard.poll(context) {
-            return Some(status);
-        }
-        if let Some(error) = &mut self.client_error {
-            match Pin::new(error).poll(context) {
-                Poll::Ready(Ok(status)) => return Some(status),
-                // The client has closed its side of the stream.
-                Poll::Ready(Err(_)) => self.client_error = None,
-                Poll::Pending => {}
-            }
-        }
-        None
-    }
-
     /// Encodes messages until the output fills a chunk. Returns the status that ends the stream, if it must end.
     fn fill_output(&mut self, context: &mut Context<'_>) -> Option<Status> {
+        loop {
+            let Poll::Ready(outcome) = self.end.poll_outcome(context) else { return None };
+            if let Some(Outcome { resume_points, status }) = outcome {
+                resume_points.iter().for_each(|point| self.encode(point));
+                if status.is_some() {
+                    return status;
+                }
+            }
+            let reason = self.encode_messages(context)?;
+            self.end.begin(reason, &self.messages);
+        }
+    }
+
+    /// Encodes messages until the output fills a chunk, or the stream has a reason to end.
+    fn encode_messages(&mut self, context: &mut Context<'_>) -> Option<Reason> {
         while self.output.len_bytes() < CHUNK_BYTES {
             match self.permissions.poll_check(&self.stream, context) {
                 Poll::Ready(None) => {}
-                Poll::Ready(Some(status)) => return Some(status),
-                Poll::Pending => return self.end(context),
+                Poll::Ready(Some(reason)) => return Some(reason),
+                Poll::Pending => return self.end.poll_reason(context),
             }
             if let Some(message) = self.messages.pop_front() {
                 if let Some(spans) = &self.spans {
@@ -399,15 +372,11 @@ impl Responses {
                 self.encode(&message);
                 continue;
             }
-            if let Some(status) = self.end(context) {
-                return Some(status);
+            if let Some(reason) = self.end.poll_reason(context) {
+                return Some(reason);
             }
-            match self.stream.poll(&mut self.messages, context.waker()) {
-                Taken::Open | Taken::NeedsResume => {}
-                Taken::Ended => return Some(stream_end::stuck_status()),
-                Taken::Closed => {
-                    return Some(Status::unavailable(automation::reconfigure::DAMAGED));
-                }
+            if self.stream.poll(&mut self.messages, context.waker()) == Taken::Closed {
+                return Some(Reason::Final(Status::unavailable(automation::reconfigure::DAMAGED)));
             }
             // Permissions that changed before the waker was registered would not wake this task.
             if self.messages.is_empty() && !self.permissions.have_changed() {
@@ -471,6 +440,7 @@ impl hyper::body::Body for Responses {
         if this.output.len_bytes() > 0 {
             return Poll::Ready(Some(this.next_frame()));
         }
+        this.end.output_is_sent();
         match &this.state {
             State::Open => Poll::Pending,
             State::Ending(status) => {

@@ -7,7 +7,6 @@ use tokio::task::JoinSet;
 
 use super::{Member, auto_join};
 use crate::driver::Failure;
-use crate::driver::watching::Leaving;
 use crate::observe::{log_format, traces};
 use crate::pipeline::Work;
 
@@ -74,7 +73,7 @@ impl Member {
         let _ = tokio::time::timeout(self.server.config.election, self.server.lock_calls.closed())
             .await;
         // Before the drain, which waits until clients have read what was written.
-        self.watching.send_resume_points(Leaving::All).await;
+        self.watching.prepare_closing().await;
         // Drain first: a leader drops proposals while it transfers leadership.
         self.drain().await;
         self.yield_leadership().await;

@@ -29,6 +29,14 @@ pub(crate) enum ReadError {
     Stopped,
 }
 
+/// For how long a read waits until its index is applied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Patience {
+    OneTimeout,
+    /// For as long as this member applies entries. As in etcd, a member that lags serves a client's read late.
+    WhileApplying,
+}
+
 type Waiter = oneshot::Sender<LogIndex>;
 
 /// The linearizable reads in progress.
@@ -60,17 +68,27 @@ impl Reads {
         &self,
         raft_status: &RaftStatus,
         timeout: Duration,
+        patience: Patience,
     ) -> Result<(), ReadError> {
         if raft_status.reads_locally() {
             return Ok(());
         }
-        let deadline = tokio::time::Instant::now() + timeout;
+        let mut deadline = tokio::time::Instant::now() + timeout;
         let Ok(index) = tokio::time::timeout_at(deadline, self.round()).await else {
             self.give_up(timeout);
             return Err(ReadError::Timeout);
         };
-        let applied = tokio::time::timeout_at(deadline, raft_status.wait_applied(index?)).await;
-        applied.map_err(|_| ReadError::Timeout)
+        let index = index?;
+        loop {
+            let before = raft_status.applied();
+            if tokio::time::timeout_at(deadline, raft_status.wait_applied(index)).await.is_ok() {
+                return Ok(());
+            }
+            if patience == Patience::OneTimeout || raft_status.applied() == before {
+                return Err(ReadError::Timeout);
+            }
+            deadline += timeout;
+        }
     }
 
     /// Adds a read, and waits for the index of its round.
@@ -210,6 +228,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn patient_read_waits_for_as_long_as_entries_are_applied() {
+        for (last_applied, expected) in [(5, Ok(())), (4, Err(ReadError::Timeout))] {
+            let (sender, inbox) = mailbox(10);
+            let (reads, raft_status) = (Reads::new(sender, 0), RaftStatus::new(0));
+            let apply = async {
+                tokio::task::yield_now().await;
+                reads.confirm(&asked(&inbox)[0], LogIndex(5));
+                for index in 1..=last_applied {
+                    tokio::time::sleep(Duration::from_secs(6)).await;
+                    raft_status.set_applied(LogIndex(index));
+                }
+            };
+            let read =
+                reads.linearizable(&raft_status, Duration::from_secs(7), Patience::WhileApplying);
+            assert_eq!(tokio::join!(biased; read, apply).0, expected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn read_index_timeouts_are_logged_once_per_round() {
         let (sender, _inbox) = mailbox(10);
         let reads = Reads::new(sender, 0);
@@ -217,8 +254,8 @@ mod tests {
         let (lines, _told) = Lines::gather();
         let timeout = Duration::from_millis(20);
         let answers = tokio::join!(
-            reads.linearizable(&raft_status, timeout),
-            reads.linearizable(&raft_status, timeout)
+            reads.linearizable(&raft_status, timeout, Patience::OneTimeout),
+            reads.linearizable(&raft_status, timeout, Patience::OneTimeout)
         );
         assert_eq!(answers, (Err(ReadError::Timeout), Err(ReadError::Timeout)));
         let told = ["WARN", "timeout=20ms", "timed out waiting for read index response"];
@@ -230,7 +267,7 @@ mod tests {
             reads.confirm(&1_u64.to_be_bytes(), LogIndex(5));
             reads.confirm(&2_u64.to_be_bytes(), LogIndex(5));
         };
-        let read = reads.linearizable(&raft_status, Duration::from_millis(1));
+        let read = reads.linearizable(&raft_status, Duration::from_millis(1), Patience::OneTimeout);
         let (answer, ()) = tokio::join!(biased; read, confirm);
         assert_eq!(answer, Err(ReadError::Timeout));
         assert_eq!(lines.with(&["WARN"]), 1);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use locks::atomic::Published;
-use stages::standing::{Cause, Standing, State};
+use stages::standing::{Cause, STREAMS_KEPT, Standing, State};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -14,6 +14,27 @@ pub(crate) struct SharedStanding {
     is_unusual: Published,
     /// The standing, and since when the member is stuck.
     changes: watch::Sender<(Standing, Option<Instant>)>,
+}
+
+/// The standing of a member that is stuck.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stuck {
+    pub(crate) cause: Cause,
+    pub(crate) since: Instant,
+    /// See [`Standing::lag`].
+    pub(crate) lag: Option<u32>,
+}
+
+impl Stuck {
+    /// Returns for how long the member had been stuck at a time.
+    pub(crate) fn duration_at(self, time: Instant) -> Duration {
+        time.saturating_duration_since(self.since)
+    }
+
+    /// Returns when the streams end that cannot move unnoticed; `None` while they still get their events, only late.
+    pub(crate) fn all_streams_end_at(self) -> Option<Instant> {
+        self.lag.is_none().then(|| self.since + STREAMS_KEPT)
+    }
 }
 
 impl SharedStanding {
@@ -59,27 +80,28 @@ impl SharedStanding {
         let _ = self.changes.subscribe().wait_for(|(standing, _)| holds(*standing)).await;
     }
 
-    /// Waits until the member is stuck, and the time that `limit` returns has passed since `begun`. `limit` gets the cause, and for how long the
-    /// member had been stuck at `begun`. It returns `None` for a cause that does not count.
-    pub(crate) async fn wait_stuck(
-        &self,
-        begun: Instant,
-        limit: impl Fn(Cause, Duration) -> Option<Duration>,
-    ) {
+    /// Waits until the member is stuck, and the time has come that `due` returns. `due` returns `None` for a standing that does not count.
+    pub(crate) async fn wait_stuck(&self, due: impl Fn(Stuck) -> Option<Instant>) {
         let mut changes = self.changes.subscribe();
         loop {
-            let limit = match *changes.borrow_and_update() {
-                (Standing { state: State::Stuck(cause), .. }, Some(since)) => {
-                    limit(cause, begun.saturating_duration_since(since))
+            let due = match *changes.borrow_and_update() {
+                (Standing { state: State::Stuck(cause), lag, .. }, Some(since)) => {
+                    due(Stuck { cause, since, lag })
                 }
                 _ => None,
             };
             // The sender is not dropped meanwhile, because `self` owns it.
-            match limit {
-                Some(limit) if begun.elapsed() >= limit => return,
-                Some(limit) => _ = tokio::time::timeout_at(begun + limit, changes.changed()).await,
+            match due {
+                Some(due) if Instant::now() >= due => return,
+                Some(due) => _ = tokio::time::timeout_at(due, changes.changed()).await,
                 None => _ = changes.changed().await,
             }
         }
+    }
+
+    /// Pretends that the member became stuck this much earlier.
+    #[cfg(test)]
+    pub(crate) fn backdate(&self, by: Duration) {
+        self.changes.send_modify(|(_, since)| *since = since.map(|since| since - by));
     }
 }

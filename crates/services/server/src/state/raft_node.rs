@@ -22,7 +22,7 @@ use crate::observe::traces;
 use crate::pipeline::mailbox::SendError;
 use crate::pipeline::proposals::Outcome;
 use crate::pipeline::raft_status::RaftStatus;
-use crate::pipeline::reads::ReadError;
+use crate::pipeline::reads::{Patience, ReadError};
 use crate::pipeline::{Pipeline, Work};
 
 /// Maximum number of committed entries that are not applied yet. Above it, the member refuses proposals. etcd:
@@ -134,9 +134,14 @@ impl RaftNode {
 
     /// Waits until this member's applied state is new enough for a linearizable read.
     pub(crate) async fn linearizable(&self) -> Result<(), Refusal> {
+        self.linearizable_with(Patience::OneTimeout).await
+    }
+
+    /// Like [`RaftNode::linearizable`], with a choice of how long to wait.
+    pub(crate) async fn linearizable_with(&self, patience: Patience) -> Result<(), Refusal> {
         self.check_quarantine()?;
-        let confirmed =
-            self.pipeline.reads.linearizable(&self.status, self.config.request_timeout()).await;
+        let timeout = self.config.request_timeout();
+        let confirmed = self.pipeline.reads.linearizable(&self.status, timeout, patience).await;
         match confirmed {
             Ok(()) => {}
             Err(ReadError::Timeout) => self.metrics.consensus.slow_reads.count(),
@@ -174,7 +179,8 @@ impl RaftNode {
     ///
     /// A client that has given up may have written a newer value since, so a repetition also needs evidence that the client still waits:
     /// a deadline, or a gRPC call, whose cancellation reaches the member through any proxy. An open HTTP connection is no evidence.
-    /// For example, HAProxy keeps it after its own client has left.
+    /// For example, HAProxy keeps it after its own client has left. Such a request is also not sent to the successor of the leader
+    /// that it has waited for: etcd would have sent it at once, and lost it.
     pub(crate) async fn propose(&self, mut proposal: Proposal<'_>) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let answer = async {
@@ -283,6 +289,7 @@ impl RaftNode {
         traces::proposed(span);
         let begun = tokio::time::Instant::now();
         let deadline = begun + self.config.request_timeout();
+        let first_term = self.status.term();
         let had_leader = self.status.leader() != raft::NodeId::NONE;
         let timed_out = || Refusal::from(self.leader_view().explain_timeout(begun.into_std()));
         let (mut has_waited, mut last_attempt) = (false, None);
@@ -304,6 +311,10 @@ impl RaftNode {
             }
             if proposal.interest.is_some_and(|interest| interest.strong_count() == 0) {
                 break Refusal::Dropped;
+            }
+            let is_leader_replaced = had_leader && must_wait && self.status.term() != first_term;
+            if is_leader_replaced && !proposal.may_repeat {
+                break timed_out();
             }
             if let Some(term) = last_attempt
                 && !proposal.may_repeat
@@ -554,6 +565,7 @@ impl Drop for FailureGuard<'_> {
 #[cfg(test)]
 mod tests {
     use proto::etcdserverpb::{LeaseRevokeRequest, PutRequest};
+    use stages::standing::Standing;
 
     use super::*;
     use crate::member::unconnected;
@@ -669,6 +681,50 @@ mod tests {
         assert!(tokio::time::timeout(wait, &mut read).await.is_err());
         receive(11, heartbeat()).await;
         assert!(tokio::time::timeout(wait, &mut read).await.is_err());
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn http_write_that_waited_unsent_is_not_sent_to_the_next_leader() {
+        let dir = tempfile::tempdir().unwrap();
+        // So long that the node loop never ticks, and leaves the standing to this test.
+        let (heartbeat, election) = (Duration::from_secs(600), Duration::from_secs(3600));
+        let config = Config { heartbeat, election, ..unconnected::config(dir.path()) };
+        let (member, _) = unconnected::start_without_leader(config);
+        let server = unconnected::server(&member);
+        let mut changes = server.cluster.changes();
+        let known = changes.wait_for(|known| known.membership.members().len() == 2).await;
+        let ids: Vec<u64> = known.unwrap().membership.members().map(|found| found.id).collect();
+        let other = ids.into_iter().find(|id| *id != server.local.member_id.0).unwrap();
+        let follow = async |term| {
+            let body = raft::Body::Heartbeat {
+                commit: raft::LogIndex::ZERO,
+                context: Bytes::new(),
+                fences: false,
+                leader_commit: raft::LogIndex::ZERO,
+            };
+            let (to, from) = (server.local.member_id, raft::NodeId(other));
+            let message = raft::Message { to, from, term: raft::Term(term), body };
+            server.pipeline.node.send_all([Input::Received(message).into()]);
+            while server.raft.status.term() != raft::Term(term) {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+            // The node loop has finished that turn when it responds to this.
+            server.raft.followers().await.unwrap();
+        };
+        follow(9).await;
+        server.health.standing.set(Standing { is_cut_off: true, ..Standing::default() });
+
+        let mut credentials = Credentials::default();
+        credentials.may_be_abandoned = true;
+        let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+        let mut write = std::pin::pin!(server.raft.propose(Proposal::of_client(&credentials, put)));
+        assert!(tokio::time::timeout(Duration::from_millis(20), &mut write).await.is_err());
+        follow(10).await;
+        server.health.standing.set(Standing::default());
+        // A write that was sent would wait for the leader's response.
+        let result = tokio::time::timeout(Duration::from_secs(20), write).await;
+        let refusal = result.expect("the write was not sent").unwrap_err();
+        assert!(crate::grpc::text_of(&refusal).starts_with("etcdserver: request timed out"));
     }
 
     #[tokio::test(flavor = "multi_thread")]

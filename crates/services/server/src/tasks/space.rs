@@ -15,7 +15,7 @@ use stages::apply::Request;
 use stages::space::SpaceStatus;
 use tokio::task::JoinSet;
 
-use crate::driver::watching::{Leaving, Watching};
+use crate::driver::watching::Watching;
 use crate::ops::{alarms, peer_status};
 use crate::state::Server;
 
@@ -72,7 +72,7 @@ async fn react(server: Arc<Server>, watching: &Watching) {
             catching_up = JoinSet::new();
             if !server.health.refuses_clients.is_set() {
                 // The connections need a moment to write these messages.
-                watching.send_resume_points(Leaving::All).await;
+                watching.prepare_closing().await;
                 tokio::time::sleep(server.config.heartbeat).await;
             }
             refuse_clients(&server, true);

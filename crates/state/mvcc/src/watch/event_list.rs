@@ -46,6 +46,7 @@ pub enum RereadError {
 pub struct Events {
     count: usize,
     len_bytes: usize,
+    first_revision: i64,
     /// With `options`, selects the rows of a block that belong to this list.
     watched: Arc<Watched>,
     options: EventOptions,
@@ -82,12 +83,15 @@ struct Block {
 impl Events {
     pub(super) fn new(watched: Arc<Watched>, options: EventOptions) -> Self {
         let content = RwLock::new(Content::Resident(Vec::new()));
-        Events { count: 0, len_bytes: 0, watched, options, content, used: None }
+        Events { count: 0, len_bytes: 0, first_revision: 0, watched, options, content, used: None }
     }
 
     /// Appends the event of a row. A list that grows beyond `resident_bytes_max` is evicted at once.
     pub(super) fn push(&mut self, row: Revision, bytes: Bytes, resident_bytes_max: usize) {
         let part = Part { start: self.len_bytes, row, bytes };
+        if self.count == 0 {
+            self.first_revision = row.main;
+        }
         self.count += 1;
         self.len_bytes += part.bytes.len();
         let content = self.content.get_mut();
@@ -100,6 +104,11 @@ impl Events {
             Content::Resident(parts) => parts.push(part),
             Content::Evicted(blocks) => add_to_blocks(blocks, &part),
         }
+    }
+
+    /// Revision of the first event; 0 if there is none.
+    pub(super) fn first_revision(&self) -> i64 {
+        self.first_revision
     }
 
     /// Number of events.

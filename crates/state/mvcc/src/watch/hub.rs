@@ -111,17 +111,19 @@ struct Slot {
 pub(super) struct Stream {
     /// Slot of each watcher, by id. `None` for a watcher that compaction ended: its id stays in use until the client
     /// cancels it, as in etcd.
-    watchers: BTreeMap<i64, Option<u32>>,
+    pub(super) watchers: BTreeMap<i64, Option<u32>>,
     /// The key and the range end of each watcher that compaction ended. Its last events may still be on their way to the client.
     compacted: BTreeMap<i64, (Vec<u8>, Vec<u8>)>,
     next_id: i64,
-    queue: Arc<Queue>,
+    pub(super) queue: Arc<Queue>,
     /// All lagging watchers, even if they wait for room in the queue.
     lagging: BTreeSet<u32>,
     /// Whether the lagging watchers wait for room in the queue.
     is_parked: bool,
     progress_every: Duration,
     next_tick: Duration,
+    /// Whether the client has ever sent a progress request.
+    pub(super) has_requested_progress: bool,
     /// Whether a progress request waits for the lagging watchers, or for room in the queue.
     owes_progress: bool,
     /// Ids of the watchers that have left [`Hub::progress_at_start`], and whose answer waits for the same.
@@ -139,11 +141,13 @@ pub(super) struct Watcher {
     /// The next revision that the watcher needs.
     pub(super) next: i64,
     /// The lowest revision that its progress may have: the requested start revision, or else that of its creation.
-    start: i64,
-    /// The client knows that it has all events up to this revision. It may know more.
-    told: i64,
+    pub(super) start: i64,
+    /// Whether the request had no start revision.
+    pub(super) is_from_now: bool,
+    /// The revision at which the client would resume after the queued events: `start`, or the one after the last event.
+    pub(super) resumes_at: i64,
     pub(super) options: EventOptions,
-    wants_progress: bool,
+    pub(super) wants_progress: bool,
     /// Whether to send progress at the next tick, because no event was sent since the last one.
     is_progress_due: bool,
     may_fragment: bool,
@@ -248,6 +252,7 @@ impl Hub {
             is_parked: false,
             progress_every,
             next_tick,
+            has_requested_progress: false,
             owes_progress: false,
             owed_watchers: BTreeSet::new(),
         };
@@ -333,7 +338,8 @@ impl Hub {
             is_synced: false,
             next,
             start,
-            told: start,
+            is_from_now: spec.start_revision == 0,
+            resumes_at: start,
             options: EventOptions {
                 wants_previous: spec.wants_previous,
                 drops_puts: spec.drops_puts,
@@ -358,15 +364,7 @@ impl Hub {
         if let Some(stream) = self.stream_mut(stream_id) {
             stream.watchers.insert(id, Some(slot));
         }
-        self.enqueue(
-            stream_id.slot,
-            Message {
-                watch_id: id,
-                revision: store_revision,
-                may_fragment: false,
-                body: Body::Created,
-            },
-        );
+        self.enqueue(stream_id.slot, Message::new(id, store_revision, Body::Created));
         if next > self.current {
             self.make_synced(slot);
         } else {
@@ -383,12 +381,7 @@ impl Hub {
     ) {
         if self.stream(stream).is_some() {
             let body = Body::Refused { reason: reason.into() };
-            let message = Message {
-                watch_id: NO_WATCH_ID,
-                revision: store_revision,
-                may_fragment: false,
-                body,
-            };
+            let message = Message::new(NO_WATCH_ID, store_revision, body);
             self.enqueue(stream.slot, message);
         }
     }
@@ -401,12 +394,7 @@ impl Hub {
         if let Some(slot) = watcher {
             self.remove_watcher(slot);
         }
-        let message = Message {
-            watch_id,
-            revision: store_revision,
-            may_fragment: false,
-            body: Body::Canceled,
-        };
+        let message = Message::new(watch_id, store_revision, Body::Canceled);
         self.enqueue(stream_id.slot, message);
         self.send_owed_progress(stream_id.slot);
     }
@@ -417,6 +405,7 @@ impl Hub {
         if store_revision > self.current {
             self.progress_at.insert((store_revision, stream_id));
         } else if let Some(stream) = self.stream_mut(stream_id) {
+            stream.has_requested_progress = true;
             stream.owes_progress = true;
             self.send_owed_progress(stream_id.slot);
         }
@@ -453,35 +442,8 @@ impl Hub {
         }
         for watch_id in ids {
             let body = Body::Progress;
-            self.enqueue(slot, Message { watch_id, revision: current, may_fragment: false, body });
+            self.enqueue(slot, Message::new(watch_id, current, body));
         }
-    }
-
-    /// Tells the watchers of a stream that is about to end where to resume, with a progress message each. The message follows their queued
-    /// events, and names no revision beyond those.
-    ///
-    /// A client resumes after the last revision that it was told. For a quiet watcher that may be long ago, and compacted by now. Other
-    /// watchers get no message, because their clients have not asked for one. `compacted` is the highest revision that may be compacted.
-    pub fn send_resume_points(&mut self, stream_id: StreamId, compacted: i64) {
-        let Some(stream) = self.stream(stream_id) else { return };
-        for slot in Vec::from_iter(stream.watchers.values().flatten().copied()) {
-            let Some(watcher) = self.watchers[slot as usize].as_mut() else { continue };
-            let revision = if watcher.is_synced { self.current } else { watcher.next - 1 };
-            if watcher.told <= compacted && watcher.told < revision {
-                watcher.told = revision;
-                let (watch_id, body) = (watcher.id, Body::Progress);
-                self.enqueue(
-                    stream_id.slot,
-                    Message { watch_id, revision, may_fragment: false, body },
-                );
-            }
-        }
-    }
-
-    /// Ends a stream after its queued messages: see [`Taken::Ended`]. It stays open until [`Hub::close_stream`].
-    pub fn end_stream(&mut self, stream_id: StreamId) {
-        let waker = self.stream(stream_id).and_then(|stream| stream.queue.end());
-        self.wakers.extend(waker);
     }
 
     /// The time at which [`Hub::tick`] next has something to do.
@@ -516,12 +478,7 @@ impl Hub {
             return;
         }
         let is_due = std::mem::replace(&mut watcher.is_progress_due, true);
-        let message = Message {
-            watch_id: watcher.id,
-            revision: current,
-            may_fragment: false,
-            body: Body::Progress,
-        };
+        let message = Message::new(watcher.id, current, Body::Progress);
         let (stream, is_synced, start) = (watcher.stream, watcher.is_synced, watcher.start);
         if is_due && is_synced && start <= current && self.stream_has_room(stream) {
             self.enqueue(stream, message);
@@ -614,7 +571,7 @@ impl Hub {
                     fallen.push(slot);
                 } else {
                     watcher.next = batch.revision + 1;
-                    watcher.told = batch.revision;
+                    watcher.resumes_at = batch.revision + 1;
                     self.stats.events += event_count;
                 }
             }
@@ -721,7 +678,7 @@ impl Hub {
         !self.lagging.is_empty()
     }
 
-    fn stream(&self, id: StreamId) -> Option<&Stream> {
+    pub(super) fn stream(&self, id: StreamId) -> Option<&Stream> {
         let slot = self.streams.get(id.slot as usize)?;
         if slot.serial == id.serial { slot.stream.as_ref() } else { None }
     }
@@ -762,6 +719,7 @@ impl Hub {
             revision,
             may_fragment: watcher.may_fragment,
             body: Body::Events(events),
+            resumed_at: watcher.resumes_at,
         };
         let is_queued = stream.queue.try_push(message, stream.capacity(limits), wakers);
         watcher.is_progress_due &= !is_queued;
@@ -786,7 +744,7 @@ impl Hub {
             events,
         );
         if is_queued {
-            watcher.told = last;
+            watcher.resumes_at = last + 1;
             self.stats.events += count;
         }
         is_queued
@@ -897,7 +855,7 @@ impl Hub {
             stream.watchers.insert(id, None);
             stream.compacted.insert(id, range);
         }
-        self.enqueue(stream, Message { watch_id: id, revision: 0, may_fragment: false, body });
+        self.enqueue(stream, Message::new(id, 0, body));
         self.send_owed_progress(stream);
     }
 

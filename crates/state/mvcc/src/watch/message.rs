@@ -55,9 +55,16 @@ pub struct Message {
     pub may_fragment: bool,
     /// The content.
     pub body: Body,
+    /// For events: the revision at which the client would resume the watcher without this message.
+    pub(super) resumed_at: i64,
 }
 
 impl Message {
+    /// Creates a message without events.
+    pub(super) fn new(watch_id: i64, revision: i64, body: Body) -> Self {
+        Self { watch_id, revision, may_fragment: false, body, resumed_at: 0 }
+    }
+
     /// Whether both messages share the same events in memory.
     pub(super) fn shares_events_with(&self, other: &Message) -> bool {
         match (&self.body, &other.body) {
@@ -239,7 +246,7 @@ mod tests {
     }
 
     fn message(body: Body) -> Message {
-        Message { watch_id: 5, revision: 6, may_fragment: true, body }
+        Message { watch_id: 5, revision: 6, may_fragment: true, body, resumed_at: 0 }
     }
 
     #[test]

@@ -46,6 +46,7 @@ mod message;
 mod previous;
 mod queue;
 mod request;
+mod resume;
 
 pub use catch_up::{EachRow, History};
 pub use event::{Event, EventBatch, EventKind};
@@ -54,6 +55,7 @@ pub use hub::{Hub, Limits, Stats, StreamId};
 pub use message::{Body, Message, NO_WATCH_ID, Response};
 pub use queue::{Queue, Taken};
 pub use request::{Refusal, WatchSpec};
+pub use resume::{Client, ResumePoints};
 
 #[cfg(test)]
 mod tests;

@@ -50,8 +50,6 @@ struct State {
     is_hub_waiting: bool,
     /// The stream's task, while it waits for a message.
     waker: Option<Waker>,
-    /// The number of messages until the end of the stream, once that is known.
-    left: Option<usize>,
     is_closed: bool,
 }
 
@@ -63,8 +61,6 @@ pub enum Taken {
     Open,
     /// The same, but the caller must see that [`Hub::resume`](super::Hub::resume) is called.
     NeedsResume,
-    /// The stream has taken all messages from before [`Hub::end_stream`](super::Hub::end_stream), and gets no later ones.
-    Ended,
     /// The hub has closed the stream.
     Closed,
 }
@@ -79,7 +75,6 @@ impl Queue {
             capacity: Capacity { messages: usize::MAX, bytes: usize::MAX, resume_messages: 0 },
             is_hub_waiting: false,
             waker: None,
-            left: None,
             is_closed: false,
         };
         Self { state: Mutex::new(state), pending }
@@ -99,17 +94,11 @@ impl Queue {
         if state.is_closed {
             return Taken::Closed;
         }
-        if state.left == Some(0) {
-            return Taken::Ended;
-        }
         if state.messages.is_empty() {
             state.waker = waker.cloned();
             return Taken::Open;
         }
-        let count = count.min(state.left.unwrap_or(state.messages.len()));
-        if let Some(left) = &mut state.left {
-            *left -= count;
-        }
+        let count = count.min(state.messages.len());
         for (message, cost) in state.messages.drain(..count) {
             state.bytes -= cost;
             into.push_back(message);
@@ -166,12 +155,9 @@ impl Queue {
         self.state.lock().waker.take()
     }
 
-    /// Ends the stream after the queued messages. Returns its waker if it waits.
-    pub(super) fn end(&self) -> Option<Waker> {
-        let mut state = self.state.lock();
-        let queued = state.messages.len();
-        state.left.get_or_insert(queued);
-        state.waker.take()
+    /// Returns the queued messages, and leaves them in the queue.
+    pub(super) fn peek(&self) -> Vec<Message> {
+        self.state.lock().messages.iter().map(|(message, _)| message.clone()).collect()
     }
 
     /// Drops the messages, and ends the stream. Returns its waker if it waits.

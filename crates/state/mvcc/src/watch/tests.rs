@@ -447,26 +447,73 @@ fn watch_catch_up_never_splits_a_revision() {
     );
 }
 
-#[test]
-fn watch_resume_points_go_to_the_watchers_that_a_compaction_may_have_passed() {
-    let resume_points = |compacted| {
-        let mut test = TestHub::new();
+const RESUMES: Client = Client { resumes: true, requires_leader: false };
+
+impl TestHub {
+    /// Returns the resume points of a stream, and whether its application could notice the end.
+    fn resume_points(&self, id: StreamId, client: Client, compacted: i64) -> (String, bool) {
+        let points = self.hub.resume_points(id, &[], client, compacted);
+        let messages: Vec<String> = points.messages.iter().map(describe).collect();
+        (messages.join(", "), points.is_noticeable)
+    }
+
+    /// Returns a hub at revision 5, with a stream whose watchers had their last events at the revisions 2, 3 and 5.
+    fn with_events_at_2_3_5() -> (Self, StreamId) {
+        let mut test = Self::new();
         let stream = test.stream();
         for key in ["quiet", "earlier", "busy"] {
             test.watch(stream, key);
         }
-        test.create(stream, watch_from("future", 5));
-        for change in ["+other", "+earlier", "+busy"] {
+        for change in ["+quiet", "+earlier", "+other", "+busy"] {
             test.write(&[change]);
         }
         test.drain(stream);
-        test.hub.send_resume_points(stream, compacted);
-        test.drain(stream)
-    };
-    assert_eq!(resume_points(-1), [""; 0]);
-    assert_eq!(resume_points(2), ["0 r4 progress"]);
-    assert_eq!(resume_points(3), ["0 r4 progress", "1 r4 progress"]);
-    assert_eq!(resume_points(i64::MAX), ["0 r4 progress", "1 r4 progress"]);
+        (test, stream)
+    }
+}
+
+#[test]
+fn watch_gets_a_resume_point_unasked_only_if_it_would_be_cancelled() {
+    let (mut test, stream) = TestHub::with_events_at_2_3_5();
+    test.create(stream, watch_from("future", 9));
+    test.drain(stream);
+    assert_eq!(test.resume_points(stream, RESUMES, -1), (String::new(), false));
+    assert_eq!(test.resume_points(stream, RESUMES, 3), (String::new(), false));
+    assert_eq!(test.resume_points(stream, RESUMES, 4), ("0 r5 progress".into(), true));
+    let both = "0 r5 progress, 1 r5 progress";
+    assert_eq!(test.resume_points(stream, RESUMES, 5), (both.into(), true));
+    assert_eq!(test.resume_points(stream, Client::default(), 5), (String::new(), true));
+    assert_eq!(test.drain(stream), [""; 0]);
+}
+
+#[test]
+fn watch_that_has_asked_for_progress_moves_unnoticed() {
+    let (mut test, stream) = TestHub::with_events_at_2_3_5();
+    test.create(stream, WatchCreateRequest { progress_notify: true, ..watch_from("asks", 5) });
+    test.catch_up();
+    test.drain(stream);
+    assert_eq!(test.resume_points(stream, RESUMES, -1), ("3 r5 progress".into(), false));
+    // The others have not asked.
+    assert!(test.resume_points(stream, RESUMES, 5).1);
+    assert!(!test.resume_points(stream, Client { requires_leader: true, ..RESUMES }, 5).1);
+    test.request_progress(stream);
+    assert!(!test.resume_points(stream, RESUMES, 5).1);
+
+    let (test, stream) = TestHub::with_events_at_2_3_5();
+    assert!(test.resume_points(stream, Client { requires_leader: true, ..RESUMES }, 5).1);
+}
+
+#[test]
+fn watch_from_now_would_repeat_an_event_until_it_has_had_one() {
+    let mut test = TestHub::new();
+    let stream = test.stream();
+    test.write(&["+k"]);
+    test.watch(stream, "k");
+    assert_eq!(test.resume_points(stream, RESUMES, -1), (String::new(), true));
+    test.write(&["+k"]);
+    assert!(test.resume_points(stream, RESUMES, -1).1, "the event is not sent yet");
+    test.drain(stream);
+    assert_eq!(test.resume_points(stream, RESUMES, -1), (String::new(), false));
 }
 
 /// Old clients resume at the revision of a progress message, and would get its event again.
@@ -482,25 +529,30 @@ fn watch_resume_point_never_repeats_the_revision_of_an_event_from_history() {
     }
     test.catch_up();
     test.drain(stream);
-    test.hub.send_resume_points(stream, i64::MAX);
-    assert_eq!(test.drain(stream), ["0 r3 progress"]);
+    assert_eq!(test.resume_points(stream, RESUMES, i64::MAX).0, "0 r3 progress");
 }
 
 #[test]
-fn watch_stream_ends_after_resume_points_that_skip_no_event() {
+fn watch_resume_points_skip_no_unsent_event() {
     let mut test = TestHub::with(Limits { queue_messages: 1, ..Limits::default() });
     let stream = test.stream();
     test.watch(stream, "quiet");
     test.watch(stream, "k");
-    for change in ["+k", "+other"].repeat(9) {
+    for change in ["+other", "+k"].repeat(9) {
         test.write(&[change]);
     }
-    test.hub.send_resume_points(stream, i64::MAX);
-    test.hub.end_stream(stream);
-    // The queue takes four messages for each watcher, so the event at revision 18 did not fit.
-    assert_eq!(test.drain(stream)[7..], ["1 r16 +k@16", "0 r19 progress", "1 r17 progress"]);
-    test.catch_up();
-    assert_eq!(test.drain(stream), [""; 0]);
+    test.create(stream, watch_from("unconfirmed", 1));
+    let points = |test: &TestHub, taken: &[Message]| {
+        let points = test.hub.resume_points(stream, taken, RESUMES, i64::MAX);
+        points.messages.iter().map(describe).collect::<Vec<_>>()
+    };
+    assert_eq!(points(&test, &[]), ["0 r19 progress", "1 r2 progress"]);
+    let taken = [test.hub.poll(stream).unwrap()];
+    assert_eq!(points(&test, &taken), ["0 r19 progress", "1 r2 progress"]);
+    assert_eq!(points(&test, &[]), ["0 r19 progress", "1 r4 progress"]);
+    // The queue takes four messages for each watcher, so the event at revision 19 did not fit.
+    test.drain(stream);
+    assert_eq!(points(&test, &[]), ["0 r19 progress", "1 r18 progress"]);
 }
 
 #[test]

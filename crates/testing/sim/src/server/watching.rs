@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mvcc::Reader;
-use mvcc::watch::{Body, Limits, Message, Queue, StreamId, Taken, WatchSpec};
+use mvcc::watch::{Body, Client, Limits, Message, Queue, StreamId, Taken, WatchSpec};
 use prost::Message as _;
 use proto::etcdserverpb::watch_create_request::FilterType;
 use proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchResponse};
@@ -224,15 +224,15 @@ impl World {
             live.watch.hub.resume(stream);
         }
         if live.is_stuck() {
-            live.watch.hub.send_resume_points(stream, i64::MAX);
-            live.watch.hub.end_stream(stream);
-        }
-        let taken = watcher.queue.take(8, &mut messages, None);
-        watcher.needs_resume = taken == Taken::NeedsResume;
-        if taken == Taken::Ended {
+            // As if everything was compacted, so that each watcher gets its resume point.
+            let client = Client { resumes: true, requires_leader: false };
+            messages.extend(live.watch.hub.resume_points(stream, &[], client, i64::MAX).messages);
             env.mark(Mark::WatchEnded);
             live.watch.close_stream(stream);
             watcher.at = None;
+            watcher.fragments.clear();
+        } else {
+            watcher.needs_resume = watcher.queue.take(8, &mut messages, None) == Taken::NeedsResume;
         }
         for message in messages {
             if watcher.take(&message, env)? {

@@ -107,7 +107,10 @@ async fn check(
     calls: &Clients,
 ) {
     let revision = admin.json("put quiet before")["header"]["revision"].clone();
-    let watches = streams.start(&format!("watch quiet --rev={revision}"));
+    // A stuck member keeps a watch that needs a login or an unexpected notification to move.
+    let progress = if fault == Fault::GracefulStop { "" } else { " --progress-notify" };
+    let watches =
+        streams.start_without_password(&format!("watch quiet --rev={revision}{progress}"));
     let holders = streams.start("lock lockN --ttl=20");
     for (n, (watch, holder)) in watches.iter().zip(&holders).enumerate() {
         watch.wait_logged("before").unwrap();
@@ -258,6 +261,15 @@ impl Clients {
     fn start(&self, command: &str) -> Vec<Process> {
         let numbered = self.clients.iter().enumerate();
         numbered.map(|(n, client)| client.start(&command.replace('N', &n.to_string()))).collect()
+    }
+
+    /// Starts a command with each client. With TLS, the user is then that of the certificate.
+    fn start_without_password(&self, command: &str) -> Vec<Process> {
+        let mut clients = self.clients.clone();
+        for client in &mut clients {
+            client.flags.retain(|flag| !flag.starts_with("--user"));
+        }
+        clients.iter().map(|client| client.start(command)).collect()
     }
 }
 

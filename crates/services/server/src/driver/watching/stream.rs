@@ -7,11 +7,11 @@ use std::task::Waker;
 
 use locks::Mutex;
 use mvcc::StorageError;
-use mvcc::watch::{Message, Queue, Taken, WatchSpec};
+use mvcc::watch::{Client, Message, Queue, ResumePoints, Taken, WatchSpec};
 use proto::etcdserverpb::WatchCreateRequest;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::{Leaving, Mail, Request, StreamKey, Watching};
+use super::{Mail, Request, StreamKey, Watching};
 use crate::observe::traffic::StreamClient;
 
 /// Maximum number of messages that a stream takes at once.
@@ -113,10 +113,20 @@ impl OpenStream {
         self.request(Request::Progress).await;
     }
 
-    /// Tells the watchers where to resume, and lets the queue end after that. Returns false if the hub has not done so.
-    pub(crate) async fn end(&self) -> bool {
-        let is_started = *self.is_started.lock();
-        is_started && self.watching.send_resume_points(Leaving::One(self.key)).await
+    /// See [`mvcc::watch::Hub::resume_points`]. Returns `None` if the stream has not started, or if the hub does not respond within an election
+    /// timeout: it may be waiting for a stalled disk.
+    pub(crate) async fn resume_points(
+        &self,
+        taken: Vec<Message>,
+        client: Client,
+    ) -> Option<ResumePoints> {
+        let (stream, server) = (self.key, &self.watching.server);
+        let compacted = server.storage.store.compact_revision();
+        let points = self.watching.query(move |state| {
+            let (id, _) = state.streams.get(&stream)?;
+            Some(state.stage.hub.resume_points(*id, &taken, client, compacted))
+        });
+        tokio::time::timeout(server.config.election, points).await.ok()?.ok()?
     }
 
     async fn request(&self, request: Request) {

@@ -2,8 +2,9 @@ use std::time::Duration;
 
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    AuthenticateRequest, LeaseGrantRequest, LeaseKeepAliveRequest, MemberListRequest, PutRequest,
-    RangeRequest, StatusRequest, TxnRequest, WatchCreateRequest, WatchRequest,
+    AuthenticateRequest, CompactionRequest, LeaseGrantRequest, LeaseKeepAliveRequest,
+    MemberListRequest, PutRequest, RangeRequest, StatusRequest, TxnRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use proto::v3lockpb::LockRequest;
 use rpc::errors::{Error, NOT_SENT};
@@ -14,10 +15,9 @@ use rpc::etcdserverpb::lease_client::LeaseClient;
 use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use rpc::etcdserverpb::watch_client::WatchClient;
 use rpc::v3lockpb::lock_client::LockClient;
-use stages::standing::{Cause, Standing, State};
+use stages::standing::{Cause, STREAMS_KEPT, Standing, State};
 use tokio::time::timeout;
-use tokio_stream::StreamExt as _;
-use tonic::{Code, Request};
+use tonic::{Code, Request, Streaming};
 
 use super::*;
 use crate::config::Config;
@@ -123,25 +123,15 @@ async fn stream_that_requires_a_leader_is_sent_on_until_etcd_would_end_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stuck_member_serves_what_it_can_and_ends_watches_where_they_can_resume() {
+async fn stuck_member_serves_what_it_can() {
     let dir = tempfile::tempdir().unwrap();
     let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
-    let requests = tokio_stream::once(watch("quiet")).chain(tokio_stream::pending());
-    let mut events = WatchClient::new(routes.clone()).watch(requests).await.unwrap().into_inner();
-    assert!(events.message().await.unwrap().unwrap().created);
     let (renew, renewals) = tokio::sync::mpsc::channel(1);
     let renewals = tokio_stream::wrappers::ReceiverStream::new(renewals);
     let mut leases = LeaseClient::new(routes.clone());
     let mut renewed = leases.lease_keep_alive(renewals).await.unwrap().into_inner();
     let mut kv = KvClient::new(routes);
-    kv.put(put("other")).await.unwrap();
-
     pretend_stuck(&member, Cause::StalledDisk);
-    let progress = events.message().await.unwrap().unwrap();
-    assert_eq!((progress.header.unwrap().revision, progress.events.len()), (2, 0));
-    let end = events.message().await.unwrap_err();
-    assert_eq!((end.code(), end.message()), (Code::Unavailable, stuck_status().message()));
-
     kv.put(of_go(put("k"))).await.unwrap();
     let id =
         leases.lease_grant(of_go(LeaseGrantRequest { id: 0, ttl: 60 })).await.unwrap().get_ref().id;
@@ -154,10 +144,15 @@ async fn stuck_member_serves_what_it_can_and_ends_watches_where_they_can_resume(
 async fn stuck_member_ends_a_keep_alive_stream_whose_renewal_has_no_response() {
     let dir = tempfile::tempdir().unwrap();
     let (member, routes) = cut_off(dir.path()).await;
-    let renewals = tokio_stream::once(LeaseKeepAliveRequest { id: 7 });
-    let mut renewed = LeaseClient::new(routes).lease_keep_alive(renewals).await.unwrap();
-    let end = renewed.get_mut().message().await.unwrap_err();
-    assert_eq!(end.message(), stuck_status().message());
+    let renewals = || tokio_stream::once(LeaseKeepAliveRequest { id: 7 });
+    let mut leases = LeaseClient::new(routes);
+    let mut other = leases.lease_keep_alive(renewals()).await.unwrap().into_inner();
+    let mut go = leases.lease_keep_alive(of_go(renewals())).await.unwrap().into_inner();
+    assert_eq!(go.message().await.unwrap_err().message(), stuck_status().message());
+    // Other libraries may not open the stream again.
+    assert!(timeout(2 * HOLD_MIN, other.message()).await.is_err());
+    unconnected::server(&member).health.standing.backdate(STREAMS_KEPT);
+    assert_eq!(other.message().await.unwrap_err().message(), stuck_status().message());
     member.stop().await;
 }
 
@@ -193,4 +188,117 @@ async fn stuck_member_does_not_call_a_token_invalid_whose_login_it_lacks() {
     let refusal = KvClient::new(routes).range(with_new_token(range)).await.unwrap_err();
     assert_eq!(refusal.message(), NOT_SENT);
     member.stop().await;
+}
+
+/// Watches a key, and returns the stream after it has had one event.
+async fn watching(
+    routes: &CallRouter,
+    key: &'static str,
+    progress_notify: bool,
+    headers: &[(&'static str, &str)],
+) -> Streaming<WatchResponse> {
+    let create = WatchCreateRequest { key: key.into(), progress_notify, ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut request = Request::new(tokio_stream::once(create));
+    for (name, value) in headers {
+        request.metadata_mut().insert(*name, value.parse().unwrap());
+    }
+    let mut stream = WatchClient::new(routes.clone()).watch(request).await.unwrap().into_inner();
+    assert!(stream.message().await.unwrap().unwrap().created);
+    KvClient::new(routes.clone()).put(put(key)).await.unwrap();
+    assert_eq!(stream.message().await.unwrap().unwrap().events.len(), 1);
+    stream
+}
+
+/// Waits for the end of a stream, and returns the number of responses before it. None has an event.
+async fn responses_until_end(stream: &mut Streaming<WatchResponse>) -> usize {
+    let mut count = 0;
+    loop {
+        match timeout(STREAMS_KEPT / 2, stream.message()).await.expect("the stream ends") {
+            Ok(response) => assert_eq!(response.unwrap().events, []),
+            Err(end) => {
+                assert_eq!(end.message(), stuck_status().message());
+                return count;
+            }
+        }
+        count += 1;
+    }
+}
+
+async fn assert_open(stream: &mut Streaming<WatchResponse>) {
+    let next = timeout(2 * HOLD_MIN, stream.message()).await;
+    assert!(next.is_err(), "{next:?}");
+}
+
+const GO: (&str, &str) = (CLIENT_API_VERSION, "3.7");
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_member_first_ends_only_the_watches_whose_applications_cannot_notice() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+    let mut compacted = watching(&routes, "a", false, &[GO]).await;
+    let mut of_jetcd = watching(&routes, "b", false, &[("user-agent", "grpc-java-netty")]).await;
+    let mut cannot_resume = watching(&routes, "c", false, &[]).await;
+    let mut wants_progress = watching(&routes, "d", true, &[GO]).await;
+    let mut recent = watching(&routes, "e", false, &[GO]).await;
+    let mut with_login = watching(&routes, "f", false, &[GO, ("token", "t.1")]).await;
+    // The watch of "e" would resume at this revision.
+    let compaction = CompactionRequest { revision: 7, physical: true };
+    KvClient::new(routes).compact(compaction).await.unwrap();
+
+    pretend_stuck(&member, Cause::CutOff);
+    assert_eq!(responses_until_end(&mut wants_progress).await, 1);
+    assert_eq!(responses_until_end(&mut recent).await, 0);
+    let kept = [&mut compacted, &mut of_jetcd, &mut cannot_resume, &mut with_login];
+    futures_util::future::join_all(kept.map(assert_open)).await;
+
+    unconnected::server(&member).health.standing.backdate(STREAMS_KEPT);
+    assert_eq!(responses_until_end(&mut compacted).await, 1);
+    assert_eq!(responses_until_end(&mut of_jetcd).await, 1);
+    assert_eq!(responses_until_end(&mut cannot_resume).await, 0);
+    assert_eq!(responses_until_end(&mut with_login).await, 0);
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_that_only_lags_keeps_patient_reads_and_the_watches_that_cannot_move() {
+    let dir = tempfile::tempdir().unwrap();
+    let lagging =
+        Standing { state: State::Stuck(Cause::SlowLink), lag: Some(20), ..Standing::default() };
+    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+    let mut stream = watching(&routes, "k", false, &[]).await;
+    unconnected::server(&member).health.standing.set(lagging);
+    unconnected::server(&member).health.standing.backdate(STREAMS_KEPT);
+    assert_open(&mut stream).await;
+    member.stop().await;
+
+    // Here no read is ever served. The lag is two seconds.
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = cut_off(dir.path()).await;
+    unconnected::server(&member).health.standing.set(lagging);
+    let read = async |deadline| {
+        let mut range = of_go(RangeRequest { key: "k".into(), ..RangeRequest::default() });
+        range.set_timeout(deadline);
+        KvClient::new(routes.clone()).range(range).await.unwrap_err()
+    };
+    assert_eq!(read(Duration::from_secs(2)).await.message(), NOT_SENT);
+    assert!(timeout(2 * HOLD_MIN, read(Duration::from_secs(30))).await.is_err());
+    member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_get_their_resume_points_before_the_connections_close() {
+    let dir = tempfile::tempdir().unwrap();
+    let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
+    let mut compacted = watching(&routes, "a", false, &[GO]).await;
+    let mut recent = watching(&routes, "b", false, &[GO]).await;
+    let mut kv = KvClient::new(routes);
+    kv.put(put("other")).await.unwrap();
+    kv.compact(CompactionRequest { revision: 4, physical: true }).await.unwrap();
+    let (_, point, ()) = tokio::join!(member.shutdown(), compacted.message(), async {
+        let next = timeout(2 * HOLD_MIN, recent.message()).await;
+        assert!(!matches!(next, Ok(Ok(Some(_)))), "{next:?}");
+    });
+    let point = point.unwrap().unwrap();
+    assert_eq!((point.header.unwrap().revision, point.events.len()), (4, 0));
 }

@@ -22,8 +22,9 @@ use locks::atomic::Published;
 use rpc::errors::Error;
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
-use tonic::Status;
+use tonic::{Code, Status};
 
+use super::end::Reason;
 use crate::access::{Credentials, StreamUser};
 use crate::driver::watching::{OpenStream, RangeCounts};
 use crate::grpc::status;
@@ -85,16 +86,16 @@ impl Permissions {
         self.server.access.revision_in_force() != self.checked_revision
     }
 
-    /// Returns `None` if the stream may send its next message, or else the status that ends it.
+    /// Returns `None` if the stream may send its next message, or else the reason to end it.
     pub(super) fn poll_check(
         &mut self,
         stream: &OpenStream,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Status>> {
+    ) -> Poll<Option<Reason>> {
         loop {
             if let Some((user, counts)) = &mut self.check {
                 let Ok(counts) = ready!(Pin::new(counts).poll(context)) else {
-                    return Poll::Ready(Some(Error::Stopped.into()));
+                    return Poll::Ready(Some(Reason::Final(Error::Stopped.into())));
                 };
                 let may_recover = matches!(user, StreamUser::Valid(_));
                 let refused = refusal(user, &counts);
@@ -151,10 +152,14 @@ impl Permissions {
         self.pause = Some((status, end));
     }
 
-    fn end(&self, status: Status) -> Status {
+    fn end(&self, status: Status) -> Reason {
         let user = self.credentials.user();
         tracing::info!(user, reason = status.message(), "ending a watch stream");
-        status
+        if status.code() == Code::Unavailable {
+            Reason::Resumable(status)
+        } else {
+            Reason::Final(status)
+        }
     }
 }
 

@@ -171,6 +171,42 @@ async fn watch_ends_when_its_user_gets_a_new_password() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn watch_goes_on_when_its_user_gets_the_same_password_again() {
+    let mut server = Server::start().await;
+    server.change_password("u1").await;
+    let login = AuthenticateRequest { name: "u1".to_owned(), password: "new".to_owned() };
+    server.user = server.auth().authenticate(login).await.unwrap().into_inner().token;
+    let mut stream = server.watch(&["b"]).await;
+    server.change_password("u1").await;
+    server.put("b").await;
+    assert_eq!(next(&mut stream).await.unwrap().events.len(), 1);
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quiet_watch_whose_login_ends_is_told_where_to_resume_and_gets_no_later_event() {
+    let server = Server::start().await;
+    let create = WatchCreateRequest { key: "b".into(), ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut request = by(&server.user, tokio_stream::once(create));
+    request.metadata_mut().insert("client-api-version", "3.7".parse().unwrap());
+    let mut client = WatchClient::new(server.routes.clone());
+    let mut stream = client.watch(request).await.unwrap().into_inner();
+    assert!(next(&mut stream).await.unwrap().created);
+    server.put("other").await;
+    server.put("other").await;
+    let compaction = by(&server.root, CompactionRequest { revision: 3, physical: true });
+    KvClient::new(server.routes.clone()).compact(compaction).await.unwrap();
+
+    server.change_password("u1").await;
+    server.put("b").await;
+    let point = next(&mut stream).await.unwrap();
+    assert_eq!((point.header.unwrap().revision, point.events.len()), (3, 0));
+    assert_eq!(next(&mut stream).await.unwrap_err().message(), LOGIN_ENDED);
+    server.member.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn watch_outlasts_a_revocation_that_is_undone_at_once() {
     let server = Server::start().await;
     let mut stream = server.watch(&["b"]).await;
@@ -361,7 +397,7 @@ async fn watchers_that_do_not_read_stay_within_the_pool_and_delay_no_other() {
 
 /// Clients log in again when they see these reasons. The id of a refusal must not be that of the first watch.
 #[tokio::test(flavor = "multi_thread")]
-async fn watch_with_an_outdated_or_invalid_token_is_refused_with_that_reason() {
+async fn watch_with_a_signed_token_is_refused_only_if_its_login_has_ended() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("secret");
     std::fs::write(&key, "secret").unwrap();
@@ -370,7 +406,13 @@ async fn watch_with_an_outdated_or_invalid_token_is_refused_with_that_reason() {
     let (member, routes) = unconnected::start(config).await;
     let [root, user] = unconnected::guard(&routes, &[(Type::Read, "a", "c")]).await;
     let add = by(&root, AuthRoleAddRequest { name: "r2".to_owned() });
-    AuthClient::new(routes.clone()).role_add(add).await.unwrap();
+    let mut auth = AuthClient::new(routes.clone());
+    auth.role_add(add).await.unwrap();
+    assert!(!next(&mut open_watch(&routes, &user, &["b"]).await).await.unwrap().canceled);
+
+    let (name, password) = ("u1".to_owned(), "new".to_owned());
+    let change = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+    auth.user_change_password(by(&root, change)).await.unwrap();
     for (token, reason) in [
         (&*user, "InvalidArgument desc = etcdserver: revision of auth store is old"),
         ("a.b.c", "Unauthenticated desc = etcdserver: invalid auth token"),
