@@ -203,3 +203,9 @@ step_clusters() {
     cluster restore --folder "$scratch"
     cluster pairs --folder "$tmpfs" --kinds ours-3.7:etcd-3.7 --users --operations $((2000 / scale))
 }
+
+# Applications with stock libraries see nothing worse than on etcd. The long checks have the whole table.
+step_client_table() {
+    tests/clients/run table --etcd "$bin/etcd" --folder "$tmpfs" --libraries go,etcd3gw,etcdctl --endpoints one,three --logins none,jwt \
+        --events follower-cut-4s,auth-enable,same-password
+}

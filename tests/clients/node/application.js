@@ -37,17 +37,20 @@ async function connect() {
   if (!ETCD_USER) {
     return new Etcd3(options);
   }
-  const client = new Etcd3({ ...options, auth: { username: ETCD_USER, password: ETCD_PASSWORD } });
+  const auth = { username: ETCD_USER, password: ETCD_PASSWORD };
+  // With several hosts, the library would report only the error of the last one.
+  const probe = new Etcd3({ ...options, auth, hosts: options.hosts[0] });
   try {
-    await client.get(DATA_KEY);
-    return client;
+    await probe.get(DATA_KEY);
+    return new Etcd3({ ...options, auth });
   } catch (error) {
     // The library cannot have a password while authentication is off.
     if (!error.message.includes('authentication is not enabled')) {
       throw error;
     }
-    client.close();
     return new Etcd3(options);
+  } finally {
+    probe.close();
   }
 }
 

@@ -33,10 +33,9 @@ def connect() -> Store:
         "cacert": common.CA,
         "username": common.USER,
         "password": common.PASSWORD,
+        # Otherwise Patroni finds the members itself, and goes around the given endpoints.
+        "use_proxies": True,
     }
-    if len(common.ENDPOINTS) == 1:
-        # Otherwise Patroni finds the other members, and goes around a load balancer.
-        config["use_proxies"] = True
     return Store(config, Null())
 
 

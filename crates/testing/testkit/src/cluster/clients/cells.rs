@@ -15,7 +15,7 @@ pub(super) struct Cell {
     pub(super) failed_calls: usize,
     /// The longest successful call.
     pub(super) call_delay: Duration,
-    /// The longest time from an acknowledged write of the busy key to its event.
+    /// The longest time from the beginning of a write of the busy key to its event, or to a later one.
     pub(super) event_delay: Duration,
     /// By [`Watch`].
     pub(super) watches: [WatchCell; 2],
@@ -159,7 +159,8 @@ impl Cell {
         let repeated = events.len() - seen.len();
         let mut skipped = 0;
         if let (Watch::Busy, Some(first), Some(last)) = (watch, seen.first(), seen.last()) {
-            let values = timeline.writes.iter().map(|write| write.value);
+            let acknowledged = timeline.writes.iter().filter(|write| write.is_acknowledged);
+            let values = acknowledged.map(|write| write.value);
             skipped = values.filter(|v| first < v && v < last && !seen.contains(v)).count();
         }
         if repeated + skipped > 0 {
@@ -175,11 +176,13 @@ impl Cell {
 }
 
 /// Returns the longest time from a write to the first event with its value or a later one. Writes without such an event do not count.
+///
+/// The time begins before the write. Otherwise a cluster that accepts no writes would have no delay.
 fn longest_delay(events: &[(Instant, u64)], timeline: &Timeline) -> Duration {
     let mut longest = Duration::ZERO;
-    for write in timeline.writes.iter().filter(|write| write.acknowledged_at >= timeline.start) {
+    for write in timeline.writes.iter().filter(|write| write.begun_at >= timeline.start) {
         if let Some((at, _)) = events.iter().find(|(_, value)| *value >= write.value) {
-            longest = longest.max(at.saturating_duration_since(write.acknowledged_at));
+            longest = longest.max(at.saturating_duration_since(write.begun_at));
         }
     }
     longest
@@ -193,7 +196,9 @@ mod tests {
     fn cell(reports: &[(u64, Report)], races_with_no_leader: bool) -> Cell {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let writes = (1..=5).map(|value| Write { value, acknowledged_at: at(value) }).collect();
+        let writes = (1..=5)
+            .map(|value| Write { value, begun_at: at(value), is_acknowledged: true })
+            .collect();
         let timeline =
             Timeline { start, calls_end: at(5), writes, last_value: 5, races_with_no_leader };
         let reports = reports.iter().map(|(time, report)| (at(*time), report.clone())).collect();

@@ -2,9 +2,6 @@
 //!
 //! An application with three endpoints reaches the other two members through [`Relay`]s, which stay closed until the application
 //! has its streams. The load balancer uses the other members only while the faulty member fails its check of `/readyz`.
-//!
-//! Patroni with three endpoints is the exception: it asks for the list of members, and begins at any of them. Its exact counts do not
-//! depend on that, because it starts a new watch after any error, and repeats a renewal at the next member.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;

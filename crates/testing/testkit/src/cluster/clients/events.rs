@@ -173,8 +173,25 @@ impl Event {
         Ok(())
     }
 
-    /// Kills the members that the event's fault would affect, and starts them again after the fault's duration.
-    pub(super) async fn stop_affected(self, cluster: &mut Cluster) -> Result<()> {
+    /// Returns true if the event has a second control, which gets [`Self::stop_affected`].
+    ///
+    /// After `auth enable`, etcd goes on sending events to streams without a user. To end that, its operator has to restart the members.
+    pub(super) fn has_stopped_control(self) -> bool {
+        matches!(self, Self::Long(_) | Self::AuthEnable)
+    }
+
+    /// Kills the members that the event would affect, and starts them again after the fault's duration.
+    pub(super) async fn stop_affected(
+        self,
+        cluster: &mut Cluster,
+        operator: &Operator,
+    ) -> Result<()> {
+        if self == Self::AuthEnable {
+            operator.enable_auth().await?;
+            // All streams are at this member.
+            cluster.kill_node(FAULTY)?;
+            return cluster.start_node(FAULTY);
+        }
         let (fault, duration) = self.fault().context("the event is not a fault")?;
         for member in fault.affected() {
             cluster.kill_node(member)?;

@@ -1,9 +1,9 @@
 //! The table of clients: applications with stock libraries live through an event, on retcd and on etcd at the same time.
 //!
 //! A *row* is a library with its endpoints and its login (`rows`). A *column* is an event (`events`). Each login has its own
-//! clusters: the subject, which runs retcd, and the controls, which run etcd. A long fault has a second control, whose affected
-//! members are killed and started again instead. All applications of a login share these clusters (`run`). A *cell* is what one
-//! application saw (`applications`, `cells`), and it fails if retcd was worse than every control (`judgement`, `table`).
+//! clusters: the subject, which runs retcd, and the controls, which run etcd. A long fault and `auth enable` have a second control,
+//! whose affected members are killed and started again. All applications of a login share these clusters (`run`).
+//! A *cell* is what one application saw (`applications`, `cells`), and it fails if retcd was worse than every control (`judgement`, `table`).
 //!
 //! ```text
 //! start the members -> start the applications -> write the quiet keys -> compact -> EVENT -> last writes -> cells
@@ -78,7 +78,7 @@ struct Comparison {
     subject: Cell,
     /// etcd's cells with the same event, one for each attempt.
     controls: Vec<Cell>,
-    /// etcd's cells with stopped members, one for each attempt at a long fault.
+    /// etcd's cells with stopped members, one for each attempt at an event that has such a control.
     stopped_controls: Vec<Cell>,
     /// The measures in which retcd is worse.
     worse: Vec<Measure>,
@@ -156,7 +156,7 @@ async fn run_clusters(
     let mut starts = JoinSet::new();
     for &login in logins {
         for side in [Side::Subject, Side::Control, Side::StoppedControl] {
-            if side == Side::StoppedControl && !matches!(event, Event::Long(_)) {
+            if side == Side::StoppedControl && !event.has_stopped_control() {
                 continue;
             }
             starts.spawn(start(setup.clone(), config.clone(), Plan { event, login, side }));

@@ -56,11 +56,12 @@ struct State {
     busy_writes: Vec<Write>,
 }
 
-/// An acknowledged write of [`BUSY_KEY`].
+/// An attempt to write [`BUSY_KEY`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Write {
     pub(super) value: u64,
-    pub(super) acknowledged_at: Instant,
+    pub(super) begun_at: Instant,
+    pub(super) is_acknowledged: bool,
 }
 
 impl Operator {
@@ -92,9 +93,13 @@ impl Operator {
     pub(super) async fn write_busy_key(self) {
         loop {
             let value = self.next_value();
-            if self.try_call(Request::Put(put(BUSY_KEY, value.to_string()))).await.is_ok() {
-                self.lock().busy_writes.push(Write { value, acknowledged_at: Instant::now() });
-            }
+            let begun_at = Instant::now();
+            let result = self.try_call(Request::Put(put(BUSY_KEY, value.to_string()))).await;
+            self.lock().busy_writes.push(Write {
+                value,
+                begun_at,
+                is_acknowledged: result.is_ok(),
+            });
             sleep(BUSY_INTERVAL).await;
         }
     }

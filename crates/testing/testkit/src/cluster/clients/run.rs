@@ -123,7 +123,7 @@ impl Run {
 
         let start = Instant::now();
         if self.plan.side == Side::StoppedControl {
-            event.stop_affected(&mut self.cluster).await?;
+            event.stop_affected(&mut self.cluster, &self.operator).await?;
         } else {
             event.apply(&mut self.cluster, &self.operator).await?;
         }
@@ -306,6 +306,10 @@ impl Run {
 async fn start_cluster(setup: &Setup, config: &Config, plan: Plan) -> Result<Cluster> {
     let kind = if plan.side == Side::Subject { &config.subject } else { &config.control };
     let mut members = members::Config { is_proxied: true, ..setup.members(vec![kind.clone(); 3]) };
+    // Only the crowd tests what logins cost. Elsewhere, those at etcd would make the applications' setup time out.
+    if plan.event != Event::Crowd {
+        members.flags.push("--bcrypt-cost=4".to_owned());
+    }
     if plan.login == Login::Jwt {
         std::fs::create_dir_all(&setup.folder)?;
         let key = setup.folder.join("jwt.key");

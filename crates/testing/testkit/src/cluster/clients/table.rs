@@ -60,7 +60,7 @@ impl Column {
 impl fmt::Display for Column {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let stopped =
-            if matches!(self.event, Event::Long(_)) { " / etcd with stopped members" } else { "" };
+            if self.event.has_stopped_control() { " / etcd with stopped members" } else { "" };
         writeln!(f, "### {}\n\nFigures: retcd / etcd{stopped}.", self.event)?;
         let lines = self.lines();
         if lines.iter().flatten().any(|field| field.contains('?')) {
