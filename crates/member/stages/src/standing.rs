@@ -43,6 +43,10 @@ pub const HOLD_MIN: Duration = Duration::from_millis(350);
 /// Longest such time. A client with other endpoints loses this much whenever its turn comes to the stuck member.
 const HOLD_MAX: Duration = Duration::from_secs(3);
 
+/// For how long a stuck member ends the streams that can move unnoticed. A client with other endpoints has left by then, even if it came back
+/// a few times. A client with one endpoint then keeps its stream, and has the time to create all its watchers again.
+pub const STREAMS_MOVE: Duration = Duration::from_secs(2);
+
 /// For how long a stuck member keeps the streams whose applications would notice their end. It took at least two seconds to become stuck, so
 /// these streams outlast a fault of 20 seconds, as they do in etcd.
 pub const STREAMS_KEPT: Duration = Duration::from_secs(18);

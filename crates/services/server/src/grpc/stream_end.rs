@@ -7,7 +7,8 @@
 //! | --- | --- |
 //! | [`quarantined`] | watch and keep-alive streams, at once |
 //! | [`leader_lost`] | all streams whose client requires a leader, as in etcd |
-//! | [`stuck`] | watch streams that can move unnoticed: [`super::watch`] decides which |
+//! | [`newly_stuck`] | watch streams that can move unnoticed: [`super::watch`] decides which |
+//! | [`stuck`] | a new stream that still waits for the login of its token |
 //! | [`stuck_for_long`] | all watch streams, and the observers of an election |
 //! | [`renewal_is_overdue`] | a keep-alive stream. A stuck member that still hears its leader can renew leases, and keeps these streams |
 
@@ -16,7 +17,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use stages::standing::{Cause, HOLD_MIN, stream_time};
+use stages::standing::{Cause, HOLD_MIN, STREAMS_MOVE, stream_time};
 use tokio::time::{Instant, sleep};
 use tokio_stream::Stream;
 use tonic::Status;
@@ -40,6 +41,16 @@ pub(super) async fn quarantined(server: &Server) -> Status {
 pub(super) async fn stuck(server: &Server) -> Status {
     let begun = Instant::now();
     server.health.standing.wait_stuck(|stuck| Some(served_until(stuck, begun))).await;
+    stuck_status()
+}
+
+/// Like [`stuck`], but only for [`STREAMS_MOVE`].
+pub(super) async fn newly_stuck(server: &Server) -> Status {
+    let begun = Instant::now();
+    let end = |stuck: Stuck| {
+        (stuck.duration_at(Instant::now()) < STREAMS_MOVE).then(|| served_until(stuck, begun))
+    };
+    server.health.standing.wait_stuck(end).await;
     stuck_status()
 }
 

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 pub(crate) struct SharedStanding {
     /// Zero while the standing is the default: in touch, and with a leader.
     is_unusual: Published,
-    /// The standing, and since when the member is stuck.
-    changes: watch::Sender<(Standing, Option<Instant>)>,
+    /// The second value is set while the member is stuck.
+    changes: watch::Sender<(Standing, Option<Stuck>)>,
 }
 
 /// The standing of a member that is stuck.
@@ -23,6 +23,8 @@ pub(crate) struct Stuck {
     pub(crate) since: Instant,
     /// See [`Standing::lag`].
     pub(crate) lag: Option<u32>,
+    /// Since when it has been stuck without a `lag`. On a congested link, a member has a lag again and again.
+    halted_since: Option<Instant>,
 }
 
 impl Stuck {
@@ -33,19 +35,27 @@ impl Stuck {
 
     /// Returns when the streams end that cannot move unnoticed; `None` while they still get their events, only late.
     pub(crate) fn all_streams_end_at(self) -> Option<Instant> {
-        self.lag.is_none().then(|| self.since + STREAMS_KEPT)
+        Some(self.halted_since? + STREAMS_KEPT)
     }
 }
 
 impl SharedStanding {
     /// Publishes a new standing, and logs the beginning and the end of being stuck.
     pub(crate) fn set(&self, standing: Standing) {
-        let (before, stuck_since) = *self.changes.borrow();
-        let stuck_since = match standing.state {
-            State::Stuck(_) => stuck_since.or_else(|| Some(Instant::now())),
+        let (before, stuck_before) = *self.changes.borrow();
+        let stuck = match standing.state {
+            State::Stuck(cause) => {
+                let now = Instant::now();
+                let since = stuck_before.map_or(now, |stuck| stuck.since);
+                let halted_since = match standing.lag {
+                    Some(_) => None,
+                    None => stuck_before.and_then(|stuck| stuck.halted_since).or(Some(now)),
+                };
+                Some(Stuck { cause, since, lag: standing.lag, halted_since })
+            }
             State::InTouch | State::OutOfTouch => None,
         };
-        self.changes.send_replace((standing, stuck_since));
+        self.changes.send_replace((standing, stuck));
         self.is_unusual.set((standing != Standing::default()).into());
         match (before.state, standing.state) {
             (before, State::Stuck(cause)) if before != standing.state => {
@@ -84,14 +94,9 @@ impl SharedStanding {
     pub(crate) async fn wait_stuck(&self, due: impl Fn(Stuck) -> Option<Instant>) {
         let mut changes = self.changes.subscribe();
         loop {
-            let due = match *changes.borrow_and_update() {
-                (Standing { state: State::Stuck(cause), lag, .. }, Some(since)) => {
-                    due(Stuck { cause, since, lag })
-                }
-                _ => None,
-            };
+            let (_, stuck) = *changes.borrow_and_update();
             // The sender is not dropped meanwhile, because `self` owns it.
-            match due {
+            match stuck.and_then(&due) {
                 Some(due) if Instant::now() >= due => return,
                 Some(due) => _ = tokio::time::timeout_at(due, changes.changed()).await,
                 None => _ = changes.changed().await,
@@ -102,6 +107,10 @@ impl SharedStanding {
     /// Pretends that the member became stuck this much earlier.
     #[cfg(test)]
     pub(crate) fn backdate(&self, by: Duration) {
-        self.changes.send_modify(|(_, since)| *since = since.map(|since| since - by));
+        self.changes.send_modify(|(_, stuck)| {
+            let stuck = stuck.as_mut().expect("the member is stuck");
+            stuck.since -= by;
+            stuck.halted_since = stuck.halted_since.map(|since| since - by);
+        });
     }
 }

@@ -179,8 +179,8 @@ impl RaftNode {
     ///
     /// A client that has given up may have written a newer value since, so a repetition also needs evidence that the client still waits:
     /// a deadline, or a gRPC call, whose cancellation reaches the member through any proxy. An open HTTP connection is no evidence.
-    /// For example, HAProxy keeps it after its own client has left. Such a request is also not sent to the successor of the leader
-    /// that it has waited for: etcd would have sent it at once, and lost it.
+    /// For example, HAProxy keeps it after its own client has left. For the same reason, such a request does not wait unsent while this
+    /// member is cut off from its leader. As in etcd, it is sent at once, and may be lost.
     pub(crate) async fn propose(&self, mut proposal: Proposal<'_>) -> Result<Answer, Refusal> {
         let span = proposal.span();
         let answer = async {
@@ -289,12 +289,11 @@ impl RaftNode {
         traces::proposed(span);
         let begun = tokio::time::Instant::now();
         let deadline = begun + self.config.request_timeout();
-        let first_term = self.status.term();
         let had_leader = self.status.leader() != raft::NodeId::NONE;
         let timed_out = || Refusal::from(self.leader_view().explain_timeout(begun.into_std()));
         let (mut has_waited, mut last_attempt) = (false, None);
         let refusal = loop {
-            let must_wait = !self.reaches_leader();
+            let must_wait = self.must_wait(proposal.may_repeat);
             has_waited |= must_wait;
             // Boxed, so that other proposals do not pay for the size of this future.
             if must_wait && let Err(refusal) = Box::pin(self.wait_for_leader(deadline)).await {
@@ -311,10 +310,6 @@ impl RaftNode {
             }
             if proposal.interest.is_some_and(|interest| interest.strong_count() == 0) {
                 break Refusal::Dropped;
-            }
-            let is_leader_replaced = had_leader && must_wait && self.status.term() != first_term;
-            if is_leader_replaced && !proposal.may_repeat {
-                break timed_out();
             }
             if let Some(term) = last_attempt
                 && !proposal.may_repeat
@@ -483,9 +478,10 @@ impl RaftNode {
         }
     }
 
-    fn reaches_leader(&self) -> bool {
-        self.status.leader() != raft::NodeId::NONE
-            && !self.pipeline.health.standing.get().is_cut_off
+    /// Whether a proposal waits unsent. See [`RaftNode::propose`] for one that may not be repeated.
+    fn must_wait(&self, may_repeat: bool) -> bool {
+        self.status.leader() == raft::NodeId::NONE
+            || (may_repeat && self.pipeline.health.standing.get().is_cut_off)
     }
 
     /// Waits for a leader, as etcd does before it proposes. Unlike etcd, it also waits for proof that the leader hears this member: after
@@ -684,7 +680,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn http_write_that_waited_unsent_is_not_sent_to_the_next_leader() {
+    async fn write_whose_client_may_have_left_does_not_wait_for_a_leader_that_is_cut_off() {
         let dir = tempfile::tempdir().unwrap();
         // So long that the node loop never ticks, and leaves the standing to this test.
         let (heartbeat, election) = (Duration::from_secs(600), Duration::from_secs(3600));
@@ -695,36 +691,29 @@ mod tests {
         let known = changes.wait_for(|known| known.membership.members().len() == 2).await;
         let ids: Vec<u64> = known.unwrap().membership.members().map(|found| found.id).collect();
         let other = ids.into_iter().find(|id| *id != server.local.member_id.0).unwrap();
-        let follow = async |term| {
-            let body = raft::Body::Heartbeat {
-                commit: raft::LogIndex::ZERO,
-                context: Bytes::new(),
-                fences: false,
-                leader_commit: raft::LogIndex::ZERO,
-            };
-            let (to, from) = (server.local.member_id, raft::NodeId(other));
-            let message = raft::Message { to, from, term: raft::Term(term), body };
-            server.pipeline.node.send_all([Input::Received(message).into()]);
-            while server.raft.status.term() != raft::Term(term) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-            // The node loop has finished that turn when it responds to this.
-            server.raft.followers().await.unwrap();
+        let body = raft::Body::Heartbeat {
+            commit: raft::LogIndex::ZERO,
+            context: Bytes::new(),
+            fences: false,
+            leader_commit: raft::LogIndex::ZERO,
         };
-        follow(9).await;
+        let (to, from) = (server.local.member_id, raft::NodeId(other));
+        let message = raft::Message { to, from, term: raft::Term(9), body };
+        server.pipeline.node.send_all([Input::Received(message).into()]);
+        server.raft.leader_after(raft::Term(0)).await.unwrap();
+        // The node loop has finished that turn when it responds to this.
+        server.raft.followers().await.unwrap();
         server.health.standing.set(Standing { is_cut_off: true, ..Standing::default() });
 
-        let mut credentials = Credentials::default();
-        credentials.may_be_abandoned = true;
-        let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
-        let mut write = std::pin::pin!(server.raft.propose(Proposal::of_client(&credentials, put)));
-        assert!(tokio::time::timeout(Duration::from_millis(20), &mut write).await.is_err());
-        follow(10).await;
-        server.health.standing.set(Standing::default());
-        // A write that was sent would wait for the leader's response.
-        let result = tokio::time::timeout(Duration::from_secs(20), write).await;
-        let refusal = result.expect("the write was not sent").unwrap_err();
-        assert!(crate::grpc::text_of(&refusal).starts_with("etcdserver: request timed out"));
+        for may_be_abandoned in [false, true] {
+            let mut credentials = Credentials::default();
+            credentials.may_be_abandoned = may_be_abandoned;
+            let put = Op::Put(PutRequest { key: "k".into(), ..PutRequest::default() });
+            let write = server.raft.propose(Proposal::of_client(&credentials, put));
+            let mut write = std::pin::pin!(write);
+            assert!(futures_util::FutureExt::now_or_never(&mut write).is_none());
+            assert_eq!(server.pipeline.waiters.len(), usize::from(may_be_abandoned));
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]

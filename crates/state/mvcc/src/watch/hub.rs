@@ -141,9 +141,7 @@ pub(super) struct Watcher {
     /// The next revision that the watcher needs.
     pub(super) next: i64,
     /// The lowest revision that its progress may have: the requested start revision, or else that of its creation.
-    pub(super) start: i64,
-    /// Whether the request had no start revision.
-    pub(super) is_from_now: bool,
+    start: i64,
     /// The revision at which the client would resume after the queued events: `start`, or the one after the last event.
     pub(super) resumes_at: i64,
     pub(super) options: EventOptions,
@@ -338,7 +336,6 @@ impl Hub {
             is_synced: false,
             next,
             start,
-            is_from_now: spec.start_revision == 0,
             resumes_at: start,
             options: EventOptions {
                 wants_previous: spec.wants_previous,

@@ -8,8 +8,7 @@
 //! | --- | --- | --- |
 //! | has asked for progress | yes | no |
 //! | would resume at a compacted revision | if its client resumes | yes |
-//! | began without a revision, and has had no event | no | perhaps: etcd's client resumes *at* the revision of the creation, and so gets its event |
-//! | any other | no | no |
+//! | any other | no | perhaps: the cluster may have compacted further than this member knows |
 //!
 //! For example, a watcher had its last event at revision 5, and the store is at revision 20. After a compaction at 6, it resumes at 6 without
 //! help. After a compaction at 7, it needs a resume point, which names revision 20.
@@ -70,9 +69,8 @@ impl Hub {
             // The response to a progress request goes to all watchers of the stream.
             let has_asked = watcher.wants_progress || stream.has_requested_progress;
             let is_compacted = resumes_at < compact_revision;
-            let may_repeat_event = watcher.is_from_now && resumes_at == watcher.start;
             tracks_progress |= has_asked;
-            points.is_noticeable |= !has_asked && (is_compacted || may_repeat_event);
+            points.is_noticeable |= !has_asked;
 
             // Old clients resume at the revision of a progress message, so that must not be the revision of their last event.
             let is_news = complete_until >= resumes_at;
@@ -80,8 +78,8 @@ impl Hub {
                 points.messages.push(Message::new(watch_id, complete_until, Body::Progress));
             }
         }
-        // Such a client, as Kubernetes is, has asked both to leave a sick member and to be told its position. If its stream stayed for the
-        // sake of one watcher, it would end with `no leader` a moment later, and lose all of them.
+        // Such a client, as Kubernetes is, has asked both to leave a sick member and to be told its position. One watcher without progress
+        // must not keep all the others at that member.
         if client.requires_leader && tracks_progress {
             points.is_noticeable = false;
         }

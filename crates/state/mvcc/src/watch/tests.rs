@@ -477,8 +477,8 @@ fn watch_gets_a_resume_point_unasked_only_if_it_would_be_cancelled() {
     let (mut test, stream) = TestHub::with_events_at_2_3_5();
     test.create(stream, watch_from("future", 9));
     test.drain(stream);
-    assert_eq!(test.resume_points(stream, RESUMES, -1), (String::new(), false));
-    assert_eq!(test.resume_points(stream, RESUMES, 3), (String::new(), false));
+    assert_eq!(test.resume_points(stream, RESUMES, -1), (String::new(), true));
+    assert_eq!(test.resume_points(stream, RESUMES, 3), (String::new(), true));
     assert_eq!(test.resume_points(stream, RESUMES, 4), ("0 r5 progress".into(), true));
     let both = "0 r5 progress, 1 r5 progress";
     assert_eq!(test.resume_points(stream, RESUMES, 5), (both.into(), true));
@@ -487,33 +487,18 @@ fn watch_gets_a_resume_point_unasked_only_if_it_would_be_cancelled() {
 }
 
 #[test]
-fn watch_that_has_asked_for_progress_moves_unnoticed() {
+fn watch_stream_moves_unnoticed_only_if_it_has_asked_for_progress() {
     let (mut test, stream) = TestHub::with_events_at_2_3_5();
     test.create(stream, WatchCreateRequest { progress_notify: true, ..watch_from("asks", 5) });
     test.catch_up();
     test.drain(stream);
-    assert_eq!(test.resume_points(stream, RESUMES, -1), ("3 r5 progress".into(), false));
-    // The others have not asked.
-    assert!(test.resume_points(stream, RESUMES, 5).1);
+    assert_eq!(test.resume_points(stream, RESUMES, -1), ("3 r5 progress".into(), true));
     assert!(!test.resume_points(stream, Client { requires_leader: true, ..RESUMES }, 5).1);
     test.request_progress(stream);
     assert!(!test.resume_points(stream, RESUMES, 5).1);
 
     let (test, stream) = TestHub::with_events_at_2_3_5();
     assert!(test.resume_points(stream, Client { requires_leader: true, ..RESUMES }, 5).1);
-}
-
-#[test]
-fn watch_from_now_would_repeat_an_event_until_it_has_had_one() {
-    let mut test = TestHub::new();
-    let stream = test.stream();
-    test.write(&["+k"]);
-    test.watch(stream, "k");
-    assert_eq!(test.resume_points(stream, RESUMES, -1), (String::new(), true));
-    test.write(&["+k"]);
-    assert!(test.resume_points(stream, RESUMES, -1).1, "the event is not sent yet");
-    test.drain(stream);
-    assert_eq!(test.resume_points(stream, RESUMES, -1), (String::new(), false));
 }
 
 /// Old clients resume at the revision of a progress message, and would get its event again.

@@ -15,7 +15,7 @@ use rpc::etcdserverpb::lease_client::LeaseClient;
 use rpc::etcdserverpb::maintenance_client::MaintenanceClient;
 use rpc::etcdserverpb::watch_client::WatchClient;
 use rpc::v3lockpb::lock_client::LockClient;
-use stages::standing::{Cause, STREAMS_KEPT, Standing, State};
+use stages::standing::{Cause, STREAMS_KEPT, STREAMS_MOVE, Standing, State};
 use tokio::time::timeout;
 use tonic::{Code, Request, Streaming};
 
@@ -241,22 +241,31 @@ async fn stuck_member_first_ends_only_the_watches_whose_applications_cannot_noti
     let mut cannot_resume = watching(&routes, "c", false, &[]).await;
     let mut wants_progress = watching(&routes, "d", true, &[GO]).await;
     let mut recent = watching(&routes, "e", false, &[GO]).await;
-    let mut with_login = watching(&routes, "f", false, &[GO, ("token", "t.1")]).await;
+    let mut with_login = watching(&routes, "f", true, &[GO, ("token", "t.1")]).await;
     // The watch of "e" would resume at this revision.
     let compaction = CompactionRequest { revision: 7, physical: true };
-    KvClient::new(routes).compact(compaction).await.unwrap();
+    KvClient::new(routes.clone()).compact(compaction).await.unwrap();
 
     pretend_stuck(&member, Cause::CutOff);
     assert_eq!(responses_until_end(&mut wants_progress).await, 1);
-    assert_eq!(responses_until_end(&mut recent).await, 0);
-    let kept = [&mut compacted, &mut of_jetcd, &mut cannot_resume, &mut with_login];
+    unconnected::server(&member).health.standing.backdate(STREAMS_MOVE);
+    let mut came_back = watching(&routes, "g", true, &[GO]).await;
+    let kept = [
+        &mut compacted,
+        &mut of_jetcd,
+        &mut cannot_resume,
+        &mut recent,
+        &mut with_login,
+        &mut came_back,
+    ];
     futures_util::future::join_all(kept.map(assert_open)).await;
 
     unconnected::server(&member).health.standing.backdate(STREAMS_KEPT);
     assert_eq!(responses_until_end(&mut compacted).await, 1);
     assert_eq!(responses_until_end(&mut of_jetcd).await, 1);
     assert_eq!(responses_until_end(&mut cannot_resume).await, 0);
-    assert_eq!(responses_until_end(&mut with_login).await, 0);
+    assert_eq!(responses_until_end(&mut recent).await, 0);
+    assert_eq!(responses_until_end(&mut with_login).await, 1);
     member.stop().await;
 }
 
@@ -269,6 +278,9 @@ async fn member_that_only_lags_keeps_patient_reads_and_the_watches_that_cannot_m
     let mut stream = watching(&routes, "k", false, &[]).await;
     unconnected::server(&member).health.standing.set(lagging);
     unconnected::server(&member).health.standing.backdate(STREAMS_KEPT);
+    assert_open(&mut stream).await;
+    // A congested link also loses heartbeats.
+    pretend_stuck(&member, Cause::CutOff);
     assert_open(&mut stream).await;
     member.stop().await;
 

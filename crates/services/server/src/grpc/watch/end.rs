@@ -5,7 +5,7 @@
 //! | --- | --- | --- | --- |
 //! | `Final` | quarantine, no leader, permission denied | none | ends |
 //! | `Resumable` | the login has ended; the member has been stuck for long | yes | ends |
-//! | `Stuck` | | yes, if it ends | ends if its application cannot notice, and otherwise goes on |
+//! | `Stuck` | the member has just become stuck | yes, if it ends | ends if its application cannot notice, and otherwise goes on |
 //! | `Closing` | a graceful stop; a full volume | yes | ends with its connection |
 //!
 //! A stream that ends sends none of the events that it has not begun to send. Its resume points are before those events, so the client gets
@@ -166,7 +166,7 @@ struct Reasons {
 }
 
 impl Reasons {
-    /// Waits for the next reason. [`Reason::Stuck`] returns at intervals while the member is stuck.
+    /// Waits for the next reason. [`Reason::Stuck`] may return a few times.
     async fn next(&mut self) -> Reason {
         let server = &*self.server;
         tokio::select! {
@@ -176,7 +176,7 @@ impl Reasons {
             Some(status) = client_error(&mut self.client_error) => Reason::Final(status),
             true = closes(&mut self.closing) => Reason::Closing,
             status = stream_end::stuck_for_long(server, self.is_internal) => Reason::Resumable(status),
-            status = stream_end::stuck(server), if self.may_move => Reason::Stuck(status),
+            status = stream_end::newly_stuck(server), if self.may_move => Reason::Stuck(status),
         }
     }
 }
