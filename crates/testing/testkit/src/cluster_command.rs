@@ -176,7 +176,14 @@ pub(crate) fn run(arguments: &Arguments, runtime: &tokio::runtime::Runtime) -> R
         .context("make a folder")?;
     let seed = arguments.seed.unwrap_or_else(random::fresh_seed);
     println!("seed {seed}");
-    let result = runtime.block_on(run_in(arguments, seed, folder.path()));
+    let run = run_in(arguments, seed, folder.path());
+    let result = if matches!(arguments.run, Run::Clients(_)) {
+        // Starting a process blocks a thread, while the proxies of the other clusters must go on.
+        let mut threads = tokio::runtime::Builder::new_multi_thread();
+        threads.worker_threads(4).enable_all().build()?.block_on(run)
+    } else {
+        runtime.block_on(run)
+    };
     if result.is_err() {
         println!("seed {seed}: kept logs and data directories in {}", folder.keep().display());
     }

@@ -10,8 +10,8 @@
 //! - the runs: [`roll`], [`pairs`], [`snapshot`], [`learner`], [`faults`], [`failover`], [`tokens`], [`deploy`],
 //!   [`names`], [`restore`], [`soak`], [`upgrade`], [`v2`], [`clients`]; most of them take a [`Setup`].
 //!
-//! Everything runs on one thread, because the members need the cores. Longer waits are async, so that the clients
-//! continue meanwhile.
+//! Except for the table of clients, everything runs on one thread, because the members need the cores.
+//! Longer waits are async, so that the clients continue meanwhile.
 
 mod certificate;
 pub mod check;

@@ -112,7 +112,9 @@ impl Application {
             application.reports().push((Instant::now(), Report::Ready));
             return Ok(application);
         }
-        let mut command = Command::new(config.applications.join(rows::name(&row.library)));
+        // While the JVMs and interpreters start, the members must get enough CPU time to keep their leader.
+        let mut command = Command::new("nice");
+        command.arg(config.applications.join(rows::name(&row.library)));
         command.env("ETCD_ENDPOINTS", &access.urls).env("ETCD_PREFIX", &application.prefix);
         command.env_remove("ETCD_USER").env_remove("ETCD_PASSWORD").env_remove("ETCD_CA");
         if access.login != Login::None {

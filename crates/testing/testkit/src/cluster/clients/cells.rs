@@ -180,9 +180,9 @@ impl Cell {
 /// The time begins before the write. Otherwise a cluster that accepts no writes would have no delay.
 fn longest_delay(events: &[(Instant, u64)], timeline: &Timeline) -> Duration {
     let mut longest = Duration::ZERO;
-    for write in timeline.writes.iter().filter(|write| write.begun_at >= timeline.start) {
+    for write in &timeline.writes {
         if let Some((at, _)) = events.iter().find(|(_, value)| *value >= write.value) {
-            longest = longest.max(at.saturating_duration_since(write.begun_at));
+            longest = longest.max(at.saturating_duration_since(write.begun_at.max(timeline.start)));
         }
     }
     longest

@@ -93,7 +93,15 @@ pub async fn run_column(setup: &Setup, config: &Config, event: Event) -> Result<
     let mut comparisons: Vec<Comparison> = Vec::new();
     for attempt in 1..=config.attempts {
         let setup = setup.below(&format!("{event}-attempt-{attempt}"));
-        let results = run_clusters(&setup, config, event, &logins).await?;
+        let results = match run_clusters(&setup, config, event, &logins).await {
+            Ok(results) => results,
+            // For example, an election on a busy machine has cost an application its lease before the event.
+            Err(error) if attempt < config.attempts => {
+                eprintln!("running {event} again: {error:#}");
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
         for login in &logins {
             for (index, row) in rows::select(config, event, *login).into_iter().enumerate() {
                 let cell = |side| {
@@ -168,7 +176,7 @@ async fn run_clusters(
     for mut run in runs {
         observations.spawn(async move { (run.observe().await, run) });
     }
-    // No cluster ends before all are finished: killing processes blocks the thread that carries the peers' traffic.
+    // No cluster ends before all are finished: killing processes blocks a thread that carries the peers' traffic.
     let mut results = Vec::new();
     for (cells, run) in observations.join_all().await {
         let plan = run.plan();
