@@ -47,8 +47,8 @@ const HOLD_MAX: Duration = Duration::from_secs(3);
 /// a few times. A client with one endpoint then keeps its stream, and has the time to create all its watchers again.
 pub const STREAMS_MOVE: Duration = Duration::from_secs(2);
 
-/// For how long a stuck member keeps the streams whose applications would notice their end. It took at least two seconds to become stuck, so
-/// these streams outlast a fault of 20 seconds, as they do in etcd.
+/// For how long a stuck member keeps the streams whose applications would notice their end, if it applies no entry. It took at least two
+/// seconds to become stuck, so these streams outlast a fault of 20 seconds, as they do in etcd.
 pub const STREAMS_KEPT: Duration = Duration::from_secs(18);
 
 /// How a member stands with its cluster.
@@ -63,6 +63,8 @@ pub struct Standing {
     /// Set while a stuck member still serves reads and events, only late: by at most this many election timeouts. It has applied an entry
     /// within the last seven of them.
     pub lag: Option<u32>,
+    /// Whether a stuck member has applied an entry within the last election timeout, whatever the cause. Its watchers then get events.
+    pub is_applying: bool,
 }
 
 /// See the [module's documentation](self).

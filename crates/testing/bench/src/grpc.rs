@@ -225,6 +225,11 @@ impl Connection {
         *request.version_mut() = Version::HTTP_2;
         *request.uri_mut() = method.0.clone();
         *request.headers_mut() = self.headers.clone();
+        if method.0.path() == LEASE_KEEP_ALIVE {
+            // Like etcd's client, ours opens this stream again when it ends.
+            let version = HeaderValue::from_static("3.7");
+            request.headers_mut().insert("client-api-version", version);
+        }
         // Waits while the server's limit of concurrent streams is reached.
         let mut sender = self.sender.clone().ready().await.map_err(CallError::NotSent)?;
         sender.send_request(request, false).map_err(CallError::NotSent)

@@ -188,6 +188,8 @@ impl Monitor {
         Standing {
             state,
             lag: self.lag(state),
+            is_applying: matches!(state, State::Stuck(_))
+                && self.now - self.applied_at < self.election_ticks,
             is_cut_off: self.cut_off_since.is_some(),
             has_lost_leader: leaderless_ticks >= LEADERLESS_TIMEOUTS * self.election_ticks,
         }

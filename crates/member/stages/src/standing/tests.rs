@@ -128,6 +128,16 @@ fn stuck_member_has_a_lag_only_while_it_applies_entries() {
 }
 
 #[test]
+fn member_that_counts_as_cut_off_may_still_apply_entries() {
+    let mut monitor = follower();
+    run(&mut monitor, |_, tick| at(tick, tick));
+    assert_eq!(monitor.standing().state, Stuck(Cause::CutOff));
+    assert!(monitor.standing().is_applying);
+    monitor.tick(10, at(100, 100), |_| false);
+    assert!(!monitor.standing().is_applying);
+}
+
+#[test]
 fn slow_disk_is_stuck_only_beyond_the_request_timeout() {
     for (lag, expected) in [(70, vec![]), (71, vec![(71, Stuck(Cause::SlowApply))])] {
         let (changes, _) = run(&mut follower(), |monitor, tick| {

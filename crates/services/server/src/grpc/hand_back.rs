@@ -23,7 +23,7 @@ use crate::observe::metrics::calls::CLIENT_API_VERSION;
 use crate::pipeline::reads::Patience;
 use crate::pipeline::standing::Stuck;
 
-/// What a call that is held waits for.
+/// The next step of a call that is held.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Waits {
     /// A member that lags serves a read late.

@@ -56,6 +56,7 @@ pub(super) fn lease_keep_alive(call: &Call, requests: Streaming<LeaseKeepAliveRe
                 biased;
                 response = keep_alive(&server, &credentials, id, &lane) => response,
                 end = stream_end::renewal_is_overdue(&server, moves_on) => Err(end),
+                end = stream_end::lease_is_at_risk(&server, id), if moves_on => Err(end),
             }
         }
     });

@@ -11,18 +11,22 @@
 //! | [`stuck`] | a new stream that still waits for the login of its token |
 //! | [`stuck_for_long`] | all watch streams, and the observers of an election |
 //! | [`renewal_is_overdue`] | a keep-alive stream. A stuck member that still hears its leader can renew leases, and keeps these streams |
+//! | [`lease_is_at_risk`] | the keep-alive stream of a short lease, if its client opens a new one |
 
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
+use lease::LeaseId;
 use stages::standing::{Cause, HOLD_MIN, STREAMS_MOVE, stream_time};
 use tokio::time::{Instant, sleep};
 use tokio_stream::Stream;
 use tonic::Status;
 
 use super::call::Call;
+use crate::ops::leases::LeaseError;
 use crate::pipeline::health::QUARANTINED;
 use crate::pipeline::standing::Stuck;
 use crate::state::Server;
@@ -88,6 +92,18 @@ pub(super) async fn renewal_is_overdue(server: &Server, moves_on: bool) -> Statu
     // Boxed, so that other renewals do not pay for the size of this future.
     Box::pin(server.health.standing.wait_stuck(end)).await;
     stuck_status()
+}
+
+/// For a renewal that begins now, and only for a client that opens a new stream by itself. Waits for a third of the lease's TTL, and at least
+/// until an election would be over. Clients renew after a third of the TTL, so that leaves them the last third for another member. Never
+/// completes if this member does not know the lease.
+pub(super) async fn lease_is_at_risk(server: &Server, id: LeaseId) -> Status {
+    let election = server.config.election * 5 / 2;
+    sleep(election).await;
+    let times = server.leases.lessor().time_to_live(id, server.leases.now());
+    let Ok(times) = times else { return std::future::pending().await };
+    sleep((Duration::from_secs(times.granted.unsigned_abs()) / 3).saturating_sub(election)).await;
+    LeaseError::Timeout.into()
 }
 
 /// Only for a client that requires a leader.

@@ -159,32 +159,9 @@ pub(crate) fn list(server: &Server) -> Vec<LeaseId> {
 
 /// Renews a lease on this member or through the leader. Returns its TTL in seconds, or `None` if the lease does not exist.
 ///
-/// Fails before the request timeout if the lease is short, so that a client of a member that is cut off can still renew it elsewhere.
-pub(crate) async fn renew(
-    server: &Server,
-    id: LeaseId,
-    lane: &RenewalLane,
-) -> Result<Option<i64>, LeaseError> {
-    tokio::select! {
-        biased;
-        renewed = renew_through_leader(server, id, lane) => renewed,
-        () = renewal_timeout(server, id) => Err(LeaseError::Timeout),
-    }
-}
-
-/// Waits for a third of the lease's TTL, and at least until an election would be over. Clients renew after a third of the TTL, so that
-/// leaves them the last third. Never returns if this member does not know the lease.
-async fn renewal_timeout(server: &Server, id: LeaseId) {
-    let election = server.config.election * 5 / 2;
-    sleep(election).await;
-    let times = server.leases.lessor().time_to_live(id, server.leases.now());
-    let Ok(times) = times else { return std::future::pending().await };
-    sleep((Duration::from_secs(times.granted.unsigned_abs()) / 3).saturating_sub(election)).await;
-}
-
 /// A new leader counts the time of leases only after it has applied an entry of its own term, and leadership may change
 /// at any moment. In both cases the renewal is repeated until the request times out.
-async fn renew_through_leader(
+pub(crate) async fn renew(
     server: &Server,
     id: LeaseId,
     lane: &RenewalLane,

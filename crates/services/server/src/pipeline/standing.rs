@@ -23,7 +23,7 @@ pub(crate) struct Stuck {
     pub(crate) since: Instant,
     /// See [`Standing::lag`].
     pub(crate) lag: Option<u32>,
-    /// Since when it has been stuck without a `lag`. On a congested link, a member has a lag again and again.
+    /// Since when it has been stuck, and has applied no entry.
     halted_since: Option<Instant>,
 }
 
@@ -47,10 +47,8 @@ impl SharedStanding {
             State::Stuck(cause) => {
                 let now = Instant::now();
                 let since = stuck_before.map_or(now, |stuck| stuck.since);
-                let halted_since = match standing.lag {
-                    Some(_) => None,
-                    None => stuck_before.and_then(|stuck| stuck.halted_since).or(Some(now)),
-                };
+                let halted_before = stuck_before.and_then(|stuck| stuck.halted_since);
+                let halted_since = (!standing.is_applying).then(|| halted_before.unwrap_or(now));
                 Some(Stuck { cause, since, lag: standing.lag, halted_since })
             }
             State::InTouch | State::OutOfTouch => None,

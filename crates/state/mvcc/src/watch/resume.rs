@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use super::hub::Watcher;
 use super::{Body, Hub, Message, StreamId};
 
-/// What is known about the client of a stream.
+/// The known properties of a stream's client.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Client {
     /// Its library opens a new stream by itself, and resumes the watches.

@@ -272,8 +272,12 @@ async fn stuck_member_first_ends_only_the_watches_whose_applications_cannot_noti
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_only_lags_keeps_patient_reads_and_the_watches_that_cannot_move() {
     let dir = tempfile::tempdir().unwrap();
-    let lagging =
-        Standing { state: State::Stuck(Cause::SlowLink), lag: Some(20), ..Standing::default() };
+    let lagging = Standing {
+        state: State::Stuck(Cause::SlowLink),
+        lag: Some(20),
+        is_applying: true,
+        ..Standing::default()
+    };
     let (member, routes) = unconnected::start(unconnected::config(dir.path())).await;
     let mut stream = watching(&routes, "k", false, &[]).await;
     unconnected::server(&member).health.standing.set(lagging);

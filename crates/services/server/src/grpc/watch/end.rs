@@ -41,7 +41,7 @@ pub(super) enum Reason {
     Closing,
 }
 
-/// What the body of the response does about a [`Reason`].
+/// The decision about a [`Reason`].
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     /// The next messages to send.

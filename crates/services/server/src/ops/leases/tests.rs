@@ -153,11 +153,25 @@ async fn keep_alive_fails_in_time_for_the_client_to_try_another_member() {
     let dir = tempfile::tempdir().unwrap();
     let (heartbeat, election) = (Duration::from_millis(10), Duration::from_millis(100));
     let config = crate::config::Config { heartbeat, election, ..unconnected::config(dir.path()) };
-    let member = start_with_lease(config, 3).await;
+    let (member, routes) = unconnected::start(config).await;
     let server = unconnected::server(&member);
+    server.raft.propose(Op::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 3 }).into()).await.unwrap();
+    // After this the node loop has no new status to report.
+    server.raft.followers().await.unwrap();
     set_role(server, raft::Role::Follower);
-    // At the request timeout, the error would be that of the forwarding.
-    assert_eq!(renew(server, LeaseId(7), &RenewalLane::default()).await, Err(LeaseError::Timeout));
+    let renew = async |moves_on| {
+        let renewals = tokio_stream::once(proto::etcdserverpb::LeaseKeepAliveRequest { id: 7 });
+        let mut request = tonic::Request::new(renewals);
+        if moves_on {
+            request.metadata_mut().insert("client-api-version", "3.7".parse().unwrap());
+        }
+        let mut leases = rpc::etcdserverpb::lease_client::LeaseClient::new(routes.clone());
+        leases.lease_keep_alive(request).await.unwrap().into_inner().message().await.unwrap_err()
+    };
+    // At the request timeout, the error is that of the forwarding. Other libraries may not open the stream again, so they wait for that.
+    let (of_go, of_others) = tokio::join!(renew(true), renew(false));
+    assert_eq!(of_go.message(), "etcdserver: request timed out");
+    assert_ne!(of_others.message(), of_go.message());
     member.stop().await;
 }
 

@@ -37,7 +37,7 @@ use super::rows::{self, Library, Login, Row};
 /// Some libraries open their keep-alive stream in the background, and need several attempts to find the open endpoint.
 const KEEP_ALIVE_START: Duration = Duration::from_secs(1);
 
-/// One of the two watches of an application. It is also the index in arrays with a value for each watch.
+/// Either of the two watches of an application. It is also the index in arrays with a value for each watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Watch {
     Busy,

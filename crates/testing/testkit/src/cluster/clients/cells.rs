@@ -35,7 +35,7 @@ pub(super) struct WatchCell {
     pub(super) wrong_events: usize,
 }
 
-/// What became of a watch, from best to worst.
+/// The fate of a watch, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fate {
     #[default]

@@ -1,4 +1,4 @@
-//! One cluster with its applications, from the start through the event to the cells.
+//! A cluster with its applications, from the start through the event to the cells.
 
 use std::fmt;
 use std::path::PathBuf;
