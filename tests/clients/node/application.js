@@ -32,7 +32,7 @@ async function connect() {
   if (ETCD_ENDPOINTS.startsWith('https:')) {
     options.credentials = { rootCertificate: readFileSync(ETCD_CA) };
     // Node.js refuses an IP address as the TLS server name.
-    options.grpcOptions = { 'grpc.ssl_target_name_override': 'localhost' };
+    options.hosts = options.hosts.map((host) => host.replace('127.0.0.1', 'localhost'));
   }
   if (!ETCD_USER) {
     return new Etcd3(options);

@@ -54,7 +54,7 @@ pub(crate) async fn run(arguments: &Arguments, setup: &Setup) -> Result<()> {
         checks_latency: arguments.check_latency,
     };
     testenv::keep_default_threads();
-    // The proxies and relays of nine clusters need more than the usual 1,024 descriptors.
+    // The proxies and relays of several clusters may need more than the usual 1,024 descriptors.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         .context("raise the limit of open files")?;

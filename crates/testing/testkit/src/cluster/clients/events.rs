@@ -109,7 +109,13 @@ impl Event {
     pub(super) fn concerns(self, row: Row) -> bool {
         match self {
             Self::Short(_) | Self::Long(_) | Self::RollingRestart | Self::Certificates => true,
-            Self::AuthEnable | Self::SamePassword | Self::OtherUsers => row.login != Login::None,
+            // The other libraries cannot have a password while authentication is off, so they lose their access on any server.
+            Self::AuthEnable => {
+                let may_log_in_later =
+                    matches!(row.library, Library::Go | Library::Etcdctl | Library::Patroni);
+                row.login != Login::None && may_log_in_later
+            }
+            Self::SamePassword | Self::OtherUsers => row.login != Login::None,
             // With JWTs, clients that make calls log in after every change. Their logins would starve those of the watches.
             Self::OtherUsersAndCut => row.login != Login::None && row.library == Library::Etcdctl,
             Self::Crowd => row.login == Login::Password,

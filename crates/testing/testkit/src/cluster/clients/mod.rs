@@ -47,6 +47,9 @@ use super::{Kind, Setup};
 /// How often a cluster is started at most. A start fails rarely, unless an application is broken.
 const START_ATTEMPTS: usize = 3;
 
+/// Clusters that run at the same time. With more, two cores are too slow for the applications to start.
+const CLUSTERS_MAX: usize = 6;
+
 /// Settings of a table.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -93,7 +96,7 @@ pub async fn run_column(setup: &Setup, config: &Config, event: Event) -> Result<
     let mut comparisons: Vec<Comparison> = Vec::new();
     for attempt in 1..=config.attempts {
         let setup = setup.below(&format!("{event}-attempt-{attempt}"));
-        let results = match run_clusters(&setup, config, event, &logins).await {
+        let results = match run_logins(&setup, config, event, &logins).await {
             Ok(results) => results,
             // For example, an election on a busy machine has cost an application its lease before the event.
             Err(error) if attempt < config.attempts => {
@@ -152,6 +155,21 @@ impl Comparison {
         self.worse = judge(&self.subject, &control);
         self.worse.retain(|measure| checks_latency || measure.is_exact());
     }
+}
+
+/// Calls [`run_clusters`] with as many logins at a time as [`CLUSTERS_MAX`] allows.
+async fn run_logins(
+    setup: &Setup,
+    config: &Config,
+    event: Event,
+    logins: &[Login],
+) -> Result<Vec<(Plan, Vec<Cell>)>> {
+    let clusters_per_login = if event.has_stopped_control() { 3 } else { 2 };
+    let mut results = Vec::new();
+    for logins in logins.chunks(CLUSTERS_MAX / clusters_per_login) {
+        results.extend(run_clusters(setup, config, event, logins).await?);
+    }
+    Ok(results)
 }
 
 /// Runs the subject and the controls of these logins at the same time. Returns each cluster's cells, in the order of its rows.

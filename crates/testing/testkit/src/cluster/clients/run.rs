@@ -40,7 +40,7 @@ const CROWD: usize = 200;
 /// Clients of the crowd that start at the same time.
 const CROWD_BATCH: usize = 4;
 
-/// Limits the clusters whose applications start at the same time. With all nine on two cores, their setup could time out.
+/// Limits the clusters whose applications start at the same time. With all of them on two cores, their setup could time out.
 static STARTS: Semaphore = Semaphore::const_new(3);
 
 /// The role of a cluster in a column.
