@@ -70,6 +70,8 @@ async fn one_stream(client: &Client, state: &watch::Sender<Leader>) -> client::R
     let request = WatchCreateRequest {
         key: KEY.into(),
         start_revision: REVISION,
+        // A stuck member sends only such a watch to another member. Otherwise the proxy would take that member's state for the cluster's.
+        progress_notify: true,
         ..WatchCreateRequest::default()
     };
     sender.create(request).await?;
